@@ -45,6 +45,8 @@ class DataType(Enum):
     """Days since 1970-01-01, stored as int32."""
     TIMESTAMP = "timestamp"
     """Microseconds since 1970-01-01T00:00:00 UTC, stored as int64."""
+    TIMESTAMP_NTZ = "timestamp_ntz"
+    """A date and time without a time zone: microseconds since 1970-01-01T00:00:00, stored as int64."""
 
     # Each is one object, and equal to nothing else; an enumeration's own hash is one of its name, in Python.
     __hash__ = object.__hash__
@@ -63,6 +65,11 @@ class DataType(Enum):
     def is_textual(self) -> bool:
         """Whether values are strings or bytes, which are kept as codes of a pool."""
         return self in (DataType.STRING, DataType.BYTES)
+
+    @property
+    def is_timestamp(self) -> bool:
+        """Whether values are timestamps, with or without a time zone."""
+        return self in (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
 
     @property
     def is_decimal(self) -> bool:

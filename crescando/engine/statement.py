@@ -298,6 +298,7 @@ PHYSICAL: dict[DataType, np.dtype[Any]] = {
     DataType.BYTES: np.dtype(np.int32),
     DataType.DATE: np.dtype(np.int32),
     DataType.TIMESTAMP: np.dtype(np.int64),
+    DataType.TIMESTAMP_NTZ: np.dtype(np.int64),
     **{kind: np.dtype(np.int32 if kind.precision <= 9 else np.int64) for kind in DECIMALS},
 }
 """How each type's values lie in memory.
