@@ -71,6 +71,6 @@ def domain_errors(kind: DataType, data: NDArray[Any]) -> Errors | None:
     """
     if kind is DataType.DATE:
         return raised((data < DATE_MIN) | (data > DATE_MAX), Cause.OUT_OF_RANGE)
-    if kind is DataType.TIMESTAMP:
+    if kind.is_timestamp:
         return raised((data < TIMESTAMP_MIN) | (data > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
     return digit_errors(kind, data) if kind.is_decimal else None

@@ -62,6 +62,16 @@ update would double until memory ends. The value is a guess."""
 ARGUMENTS_MAX = 20_000
 """An upper bound for operators of any number of arguments; see `engine.validate`."""
 
+TIMESTAMPS = (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
+TEMPORAL = (DataType.DATE, *TIMESTAMPS)
+
+_TIME_UNITS = ("hour", "minute", "second")
+TRUNC_UNITS = ("year", "quarter", "month", "week", "day", *_TIME_UNITS)
+"""Each is an operator ``trunc_<unit>``."""
+
+EXTRACT_FIELDS = (*TRUNC_UNITS, "dow", "isodow", "doy", "isoyear", "epoch")
+"""Each is an operator ``extract_<field>``."""
+
 Types = Sequence[DataType]
 
 
@@ -115,12 +125,12 @@ def can_cast(source: DataType, target: DataType) -> bool:
     if source is target or (source.is_number and target.is_number):
         return True
     if source is DataType.STRING:
-        return target.is_number or target in (DataType.DATE, DataType.TIMESTAMP)
+        return target.is_number or target in TEMPORAL
     if target is DataType.STRING:
-        return source.is_exact
+        return source.is_exact or source in TEMPORAL
     if source is DataType.BOOL:
         return target.is_integer
-    return {source, target} == {DataType.DATE, DataType.TIMESTAMP}
+    return source in TEMPORAL and target in TEMPORAL
 
 
 def common_type(types: Types) -> DataType | None:
@@ -327,12 +337,12 @@ def _table() -> dict[str, Operator]:
     add("coalesce", 1, ARGUMENTS_MAX, _coalesce)
     add("nullif", 2, 2, _nullif)
     add("case", 3, ARGUMENTS_MAX, _case)
-    add("trunc_year trunc_month", 1, 1, _calendar(None, date, timestamp))
-    add("trunc_day trunc_hour trunc_minute", 1, 1, _calendar(None, timestamp))
-    add(
-        "extract_year extract_month extract_day extract_dow", 1, 1, _calendar(DataType.INT64, date, timestamp)
-    )
-    add("extract_hour extract_minute extract_second", 1, 1, _calendar(DataType.INT64, timestamp))
+    for field in EXTRACT_FIELDS:
+        accepted = TIMESTAMPS if field in _TIME_UNITS else TEMPORAL
+        result = DataType.decimal(DIGITS_MAX, 6) if field == "epoch" else DataType.INT64
+        add(f"extract_{field}", 1, 1, _calendar(result, *accepted))
+        if field in TRUNC_UNITS:
+            add(f"trunc_{field}", 1, 1, _calendar(None, *accepted))
     return {entry.name: entry for entry in entries}
 
 

@@ -63,7 +63,7 @@ def days_of(year: I64, month: I64) -> I64:
 def _days(kind: DataType, data: Array) -> I64:
     """Give whole days; rows outside the calendar (NULLs) are brought inside it."""
     wide = data.astype(np.int64, copy=False)
-    days = wide // DAY_US if kind is DataType.TIMESTAMP else wide
+    days = wide // DAY_US if kind.is_timestamp else wide
     inside: I64 = np.clip(days, DATE_MIN, DATE_MAX)
     return inside
 

@@ -143,6 +143,7 @@ _WIDE = (
     DataType.INT64,
     DataType.DATE,
     DataType.TIMESTAMP,
+    DataType.TIMESTAMP_NTZ,
     DataType.FLOAT64,
 )
 
@@ -211,7 +212,7 @@ def _form(kind: DataType, values: NDArray[Any], valid: Mask | None) -> tuple[int
             fits = [bool((np.rint(known * -scale) / -scale == known).all()) for scale in _DIVISORS]
         return 0, (_DIVISORS[fits.index(True) :] if any(fits) else ())
     low, high = int(known.min()), int(known.max())
-    if kind is DataType.TIMESTAMP:
+    if kind.is_timestamp:
         step = next(scale for scale in _SCALES if bool(((known - known.dtype.type(low)) % scale == 0).all()))
         return low + (high - low) // 2 // step * step, _SCALES[_SCALES.index(step) :]
     return low + (high - low) // 2, (1,)

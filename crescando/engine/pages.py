@@ -8,6 +8,7 @@ which is in memory already; so large arrays get a mapping of their own here.
 from __future__ import annotations
 
 import mmap
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -39,5 +40,7 @@ def fresh_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:
     except (OSError, ValueError):  # Not every system has mappings that are nobody else's.
         return np.empty(n, dtype)
     if n_expected * dtype.itemsize >= _HUGE_BYTES and hasattr(mmap, "MADV_HUGEPAGE"):
-        pages.madvise(mmap.MADV_HUGEPAGE)
+        # Only a hint: sandboxes and kernels without transparent huge pages refuse it.
+        with suppress(OSError, AttributeError):
+            pages.madvise(mmap.MADV_HUGEPAGE)
     return np.frombuffer(pages, dtype)

@@ -273,9 +273,11 @@ def _cast(term: Apply, values: list[Value]) -> Value:
         data, error = texts.parse(value.strings(), value.data, target)
         return _result(target, values, data, error)
     if target is DataType.STRING:
-        pool, codes = texts.from_exact(value.data, value.type.scale)
+        pool, codes = texts.format_values(value.data, value.type)
         return _result(target, values, codes, None, pool)
-    if target is DataType.TIMESTAMP:
+    if target.is_timestamp and value.type.is_timestamp:
+        return _result(target, values, value.data)
+    if target.is_timestamp:
         data, error = moments.to_timestamp(value.data)
         return _result(target, values, data, error)
     if target is DataType.DATE:

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Callable
-from datetime import UTC, date, datetime
+from datetime import UTC, date, datetime, timedelta
 from typing import Any
 
 import numpy as np
@@ -21,6 +21,7 @@ from crescando.engine.dictionary import Pool
 from crescando.engine.functions import TEXT_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
 from crescando.engine.heap import Texts
 from crescando.engine.keys import I64, Mask
+from crescando.engine.moments import DAY_US
 from crescando.engine.statement import PHYSICAL
 from crescando.engine.values import Errors, distinct_codes, raised
 from crescando.schema import DataType
@@ -32,8 +33,8 @@ _NUMBER = re.compile(r"[+-]?([0-9]+(\.[0-9]*)?|\.[0-9]+)([eE][+-]?[0-9]+)?", re.
 _SPECIAL = re.compile(r"[+-]?(inf|infinity|nan)", re.ASCII | re.IGNORECASE)
 _DATE = re.compile(r"[0-9]{4}-[0-9]{2}-[0-9]{2}", re.ASCII)
 _TIMESTAMP = re.compile(
-    r"([0-9]{4}-[0-9]{2}-[0-9]{2})[T ]([0-9]{2}:[0-9]{2})(:[0-9]{2}(\.[0-9]{1,6})?)?"
-    r"(Z|[+-][0-9]{2}:[0-9]{2})",
+    r"([0-9]{4}-[0-9]{2}-[0-9]{2})(?:[T ]([0-9]{2}:[0-9]{2})(:[0-9]{2}(\.[0-9]{1,6})?)?"
+    r"(Z|[+-][0-9]{2}(?::[0-9]{2})?)?)?",
     re.ASCII,
 )
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
@@ -248,11 +249,24 @@ def _begin_and_end(
     return matching
 
 
-def from_exact(values: Array, scale: int) -> tuple[Pool, I64]:
-    """Write integers, or decimals of some scale, each distinct one once."""
+def format_values(values: Array, kind: DataType) -> tuple[Pool, I64]:
+    """Apply `format_value` once per distinct value."""
     used, index = np.unique(values, return_inverse=True)
     target = Pool()
-    return target, target.intern(write(units, scale) for units in used.tolist())[index]
+    return target, target.intern(format_value(value, kind) for value in used.tolist())[index]
+
+
+def format_value(value: int, kind: DataType) -> str:
+    """Format an exact number, date or timestamp as PostgreSQL does in the UTC time zone."""
+    if kind.is_exact:
+        return write(value, kind.scale)
+    micros = value * DAY_US if kind is DataType.DATE else value
+    # NULL rows may hold any value.
+    moment = _EPOCH + timedelta(microseconds=min(max(micros, TIMESTAMP_MIN), TIMESTAMP_MAX))
+    if kind is DataType.DATE:
+        return moment.date().isoformat()
+    local = moment.replace(tzinfo=None).isoformat(" ", "microseconds").rstrip("0").rstrip(".")
+    return local + "+00" if kind is DataType.TIMESTAMP else local
 
 
 def parse(pool: Pool, codes: Array, target: DataType) -> tuple[Array, Errors | None]:
@@ -310,10 +324,12 @@ def _parse_moment(text: str, target: DataType) -> int | Cause:
     if found is None:
         return Cause.INVALID_CONVERSION
     day, minute, second, fraction, zone = found.groups()
+    if zone and target is DataType.TIMESTAMP_NTZ:
+        return Cause.INVALID_CONVERSION
     seconds = (second or ":00")[:3]
     micros = (fraction or ".0")[1:].ljust(6, "0")
-    offset = "+00:00" if zone == "Z" else zone
-    moment = datetime.fromisoformat(f"{day}T{minute}{seconds}.{micros}{offset}")
+    offset = "+00:00" if zone in (None, "Z") else zone
+    moment = datetime.fromisoformat(f"{day}T{minute or '00:00'}{seconds}.{micros}{offset}")
     delta = moment - _EPOCH
     micros_total = (delta.days * 86_400 + delta.seconds) * 1_000_000 + delta.microseconds
     in_calendar = TIMESTAMP_MIN <= micros_total <= TIMESTAMP_MAX

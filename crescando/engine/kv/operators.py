@@ -19,10 +19,9 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.decimals import write
 from crescando.engine.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
 from crescando.engine.statement import Apply
-from crescando.engine.texts import like_matcher, parse_text
+from crescando.engine.texts import format_value, like_matcher, parse_text
 from crescando.schema import DataType
 
 Rule = Callable[..., Any]
@@ -390,13 +389,13 @@ def _truncate(unit: str, kind: DataType) -> Rule:
 
 
 def _cast(source: DataType, target: DataType) -> Rule:
-    if source is target:
+    if source is target or (source.is_timestamp and target.is_timestamp):
         return lambda value: value
     if source is DataType.STRING:
         return lambda text: parse_text(text, target)
     if target is DataType.STRING:
-        return lambda value: write(value, source.scale)
-    if target is DataType.TIMESTAMP:
+        return lambda value: format_value(value, source)
+    if target.is_timestamp:
         return lambda day: day * DAY_US if in_calendar(day, DataType.DATE) else Cause.OUT_OF_RANGE
     if target is DataType.DATE:
         return lambda value: _day(value, DataType.TIMESTAMP)

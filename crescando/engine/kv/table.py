@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from crescando.engine.constants import as_value
-from crescando.engine.functions import Cause
+from crescando.engine.functions import TEMPORAL, Cause
 from crescando.engine.kv.operators import canonical, in_calendar, is_nan, number, to_number
 from crescando.engine.kv.scalar import Compiled, compile_term, smallest_cause
 from crescando.engine.partition import ring_positions
@@ -431,7 +431,7 @@ def fit(column: ColumnDef, value: Any, kind: DataType) -> Any:
         return None if column.nullable else Cause.NULL_VALUE
     if column.type.is_number:
         return to_number(number(value, kind), column.type)
-    if column.type in (DataType.DATE, DataType.TIMESTAMP) and not in_calendar(value, column.type):
+    if column.type in TEMPORAL and not in_calendar(value, column.type):
         return Cause.OUT_OF_RANGE
     return value
 
