@@ -3,8 +3,8 @@
 Rules of the file: one rule for every operator, assignment and inserted value,
 so that no two spellings of a statement can disagree (a date given as text is
 converted or refused, never compared as text). Nothing here knows expressions.
-Instants are UTC; a naive datetime is refused because guessing its zone would
-move rows silently.
+Instants are UTC. A naive datetime is a ``timestamp_ntz`` and is never stored as
+an instant, or the reverse: guessing a zone would shift values silently.
 """
 
 from __future__ import annotations
@@ -18,6 +18,7 @@ from fractions import Fraction
 
 import numpy as np
 
+from crescando.engine.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.scaled import UNITS_MAX
 from crescando.engine.statement import Scalar
 from crescando.errors import TypeMismatchError
@@ -41,6 +42,7 @@ _EXACT = decimal.Context(prec=28)
 """Of our own, since the caller may have set another precision for the thread."""
 
 EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
+_EPOCH_NTZ = EPOCH.replace(tzinfo=None)
 _EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
 _MICROSECOND = dt.timedelta(microseconds=1)
 
@@ -52,9 +54,8 @@ INTEGER_RANGE: dict[DataType, tuple[int, int]] = {
 }
 
 _SUBSTITUTES: tuple[tuple[type, str], ...] = (
-    (uuid.UUID, "use value.bytes, or str(value)"),
     (dt.time, "use a datetime with a zone, or an int"),
-    (dt.timedelta, "add days to a date with date_add(date, days)"),
+    (dt.timedelta, "store a number of seconds; in an expression, write INTERVAL ? SECOND or date_add()"),
     (complex, "use two float columns"),
     (list, "a list is a value only in isin() and IN"),
     (tuple, "a tuple is a value only in isin() and IN"),
@@ -64,8 +65,8 @@ _SUBSTITUTES: tuple[tuple[type, str], ...] = (
 
 _DATE = re.compile(r"\d{4}-\d{2}-\d{2}", re.ASCII)
 _TIMESTAMP = re.compile(
-    r"(?P<day>\d{4}-\d{2}-\d{2})[T ](?P<clock>\d{2}:\d{2}(:\d{2}(\.\d{1,6})?)?)"
-    r"\s?(?P<zone>Z|[+-]\d{2}(:?\d{2})?)?",
+    r"(?P<day>\d{4}-\d{2}-\d{2})([T ](?P<clock>\d{2}:\d{2}(:\d{2}(\.\d{1,6})?)?)"
+    r"\s?(?P<zone>Z|[+-]\d{2}(:?\d{2})?)?)?",
     re.ASCII,
 )
 
@@ -90,14 +91,46 @@ class Numeral(float):
         return self.exact if near is not None and near.is_decimal else float(self)
 
 
+class UuidString(str):
+    """A UUID: its canonical string, or its 16 bytes against a bytes column."""
+
+    __slots__ = ()
+
+
+class AssumedUtc(dt.datetime):
+    """A timestamp from a source without zones, such as NumPy; it fits both timestamp types."""
+
+    __slots__ = ()
+
+    @classmethod
+    def of(cls, value: dt.datetime) -> AssumedUtc:
+        """Return the date and time of `value`, in UTC."""
+        return cls.combine(value.date(), value.time(), dt.UTC)
+
+
+def as_written(value: float) -> decimal.Decimal:
+    """Return a float as the shortest decimal that round-trips: 9.99, not its binary expansion."""
+    return value.exact if isinstance(value, Numeral) else decimal.Decimal(repr(value)).normalize(_WIDE)
+
+
+def adapt(value: Constant, kind: DataType | None) -> Constant:
+    """Resolve a constant whose type depends on the type it is used with."""
+    if isinstance(value, Numeral):
+        return value.beside(kind)
+    if isinstance(value, UuidString) and kind is DataType.BYTES:
+        return uuid.UUID(value).bytes
+    if isinstance(value, AssumedUtc) and kind is DataType.TIMESTAMP_NTZ:
+        return dt.datetime.combine(value.date(), value.time())
+    return value
+
+
 def normalise(value: object) -> Constant:
     """Give a Python or NumPy scalar as one of the types of `Constant`.
 
     Raises
     ------
     TypeMismatchError
-        If no column type takes such a value, or a datetime is naive. The text
-        names the substitute.
+        If no column type takes such a value. The message names the substitute.
     """
     if type(value) is int and value.bit_length() > INTEGER_BITS_MAX:
         raise TypeMismatchError(f"an integer of {value.bit_length()} bits is beyond every column type")
@@ -105,7 +138,7 @@ def normalise(value: object) -> Constant:
         return value  # type: ignore[return-value]
     if isinstance(value, decimal.Decimal):
         return _finite(value)
-    if isinstance(value, Numeral):
+    if isinstance(value, (Numeral, UuidString, AssumedUtc)):
         return value
     if isinstance(value, np.generic):
         return normalise(_numpy_scalar(value))
@@ -120,17 +153,21 @@ def normalise(value: object) -> Constant:
     if isinstance(value, (bytes, bytearray, memoryview)):
         return bytes(value)
     if isinstance(value, dt.datetime):
-        return _aware(value)
+        return _datetime(value)
     if isinstance(value, dt.date):
         return dt.date(value.year, value.month, value.day)
-    if value.__class__.__name__ in ("NAType", "NaTType"):
+    if isinstance(value, uuid.UUID):
+        return UuidString(value)
+    if value.__class__.__name__ in ("NAType", "NaTType", "MaskedConstant"):
         return None
+    if isinstance(value, np.ndarray) and value.ndim == 0:
+        return normalise(value[()])
     for kind, fix in _SUBSTITUTES:
         if isinstance(value, kind):
             raise TypeMismatchError(f"a {type(value).__name__} is not a value of any column type; {fix}")
     raise TypeMismatchError(
         f"a {type(value).__name__} is not a value of any column type; "
-        "use None, bool, int, float, Decimal, str, bytes, date or a datetime with a zone"
+        "use None, bool, int, float, Decimal, str, bytes, UUID, date or datetime"
     )
 
 
@@ -169,36 +206,69 @@ def scale_of(value: decimal.Decimal) -> int:
 
 
 def _numpy_scalar(value: np.generic) -> object:
-    if not isinstance(value, np.datetime64):
-        return value.item()
-    if np.isnat(value):
+    if isinstance(value, (np.datetime64, np.timedelta64)) and np.isnat(value):
         return None
-    if np.datetime_data(value.dtype)[0] in ("Y", "M", "W", "D"):
-        return value.astype("datetime64[D]").item()
-    # NumPy has no zoned type: its instants are UTC wherever we meet them.
-    exact = value.astype("datetime64[us]")
-    if exact != value:
+    if isinstance(value, np.datetime64):
+        return _numpy_datetime(value)
+    if isinstance(value, np.timedelta64):
         raise TypeMismatchError(
-            f"{value!r} is finer than a microsecond; round it with .astype('datetime64[us]')"
+            "a timedelta64 is not a value of any column type; divide it by np.timedelta64(1, 's')"
         )
-    return exact.item().replace(tzinfo=dt.UTC)
+    # item() returns extended-precision scalars unchanged.
+    if isinstance(value, np.complexfloating):
+        return complex(value)
+    if isinstance(value, np.longdouble):
+        if float(value) != value and not np.isnan(value):
+            raise TypeMismatchError(f"{value!r} has no exact form as float64; pass float(value) to round it")
+        return float(value)
+    return value.item()
 
 
-def _aware(value: dt.datetime) -> dt.datetime | None:
+_MICROSECONDS_PER: dict[str, int | Fraction] = {
+    "h": 3_600_000_000,
+    "m": 60_000_000,
+    "s": 1_000_000,
+    "ms": 1_000,
+    "us": 1,
+    **{unit: Fraction(1, 1_000**power) for power, unit in enumerate(("ns", "ps", "fs", "as"), 1)},
+}
+
+
+def _numpy_datetime(value: np.datetime64) -> dt.date:
+    """Convert with Python integers, because NumPy's unit conversions wrap on overflow."""
+    unit, step = np.datetime_data(value.dtype)
+    count = int(value.astype(np.int64)) * step
+    if unit in ("Y", "M"):
+        years, month = divmod(count * 12 if unit == "Y" else count, 12)
+        if dt.MINYEAR <= 1970 + years <= dt.MAXYEAR:
+            return dt.date(1970 + years, month + 1, 1)
+    elif unit in ("W", "D"):
+        days = count * 7 if unit == "W" else count
+        if DATE_MIN <= days <= DATE_MAX:
+            return dt.date.fromordinal(_EPOCH_DAY + days)
+    else:
+        microseconds, rest = divmod(count * _MICROSECONDS_PER[unit], 1)
+        if rest:
+            raise TypeMismatchError(
+                f"{value!r} is finer than a microsecond; round it with .astype('datetime64[us]')"
+            )
+        if TIMESTAMP_MIN <= microseconds <= TIMESTAMP_MAX:
+            return AssumedUtc.of(EPOCH + int(microseconds) * _MICROSECOND)
+    raise TypeMismatchError(f"{value!r} is out of range; years 1 to 9999 are supported")
+
+
+def _datetime(value: dt.datetime) -> dt.datetime | None:
     if value != value:  # pandas' NaT is a datetime unequal to itself.
         return None
-    if value.tzinfo is None or value.utcoffset() is None:
-        raise TypeMismatchError(
-            f"the datetime {value.isoformat(' ')} is naive; give it a zone, "
-            "for example value.replace(tzinfo=datetime.timezone.utc)"
-        )
+    if not dt.MINYEAR <= value.year <= dt.MAXYEAR:
+        raise TypeMismatchError(f"the year {value.year} is out of range; years 1 to 9999 are supported")
     if getattr(value, "nanosecond", 0):
         raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
     # Rebuilt, so that a subclass with rules of its own (pandas has one) goes no further.
     return dt.datetime.combine(
         dt.date(value.year, value.month, value.day),
         value.time().replace(fold=value.fold),
-        tzinfo=value.tzinfo,
+        tzinfo=None if value.utcoffset() is None else value.tzinfo,
     )
 
 
@@ -233,7 +303,7 @@ def type_of(value: Constant) -> DataType | None:
         case bytes():
             return DataType.BYTES
         case dt.datetime():
-            return DataType.TIMESTAMP
+            return DataType.TIMESTAMP_NTZ if value.tzinfo is None else DataType.TIMESTAMP
         case _:
             return DataType.DATE
 
@@ -245,9 +315,11 @@ def physical(value: Constant) -> Scalar:
     if isinstance(value, decimal.Decimal):
         return units_of(value, scale_of(value))
     if isinstance(value, dt.datetime):
-        return (value - EPOCH) // _MICROSECOND
+        return (value - (_EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
     if isinstance(value, dt.date):
         return value.toordinal() - _EPOCH_DAY
+    if isinstance(value, UuidString):
+        return str(value)
     if isinstance(value, str) and not value.isascii():
         _refuse_surrogates(value)
     return value
@@ -278,37 +350,50 @@ def parse_date(text: str) -> dt.date:
     raise TypeMismatchError(f"the text {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
 
 
-def parse_timestamp(text: str) -> dt.datetime:
-    """Read an ISO 8601 instant with a zone, strictly: ``2013-07-04T18:00:00Z``.
+def parse_datetime(text: str) -> dt.datetime:
+    """Parse an ISO 8601 date with optional time and zone; the result is naive without a zone.
 
     Raises
     ------
     TypeMismatchError
-        If `text` is anything else; a text without a zone is naive.
+        If `text` is anything else.
     """
     found = _TIMESTAMP.fullmatch(text)
     if found:
-        zone = found["zone"]
-        if zone is None:
-            raise TypeMismatchError(
-                f"the timestamp {text!r} is naive; end it with Z or an offset such as +02:00"
-            )
+        zone = found["zone"] or ""
         try:
-            moment = dt.datetime.fromisoformat(f"{found['day']}T{found['clock']}{zone}")
-            return moment.astimezone(dt.UTC)
+            moment = dt.datetime.fromisoformat(f"{found['day']}T{found['clock'] or '00:00'}{zone}")
+            return moment.astimezone(dt.UTC) if zone else moment
         except (ValueError, OverflowError):
-            pass  # Told below.
+            pass  # Reported below.
     raise TypeMismatchError(
-        f"the text {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime with a zone"
+        f"the text {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime"
     )
+
+
+def parse_timestamp(text: str, kind: DataType = DataType.TIMESTAMP) -> dt.datetime:
+    """Parse a value of a timestamp type: with a zone for ``timestamp``, without for ``timestamp_ntz``.
+
+    Raises
+    ------
+    TypeMismatchError
+        If `text` is anything else.
+    """
+    moment = parse_datetime(text)
+    if type_of(moment) is kind:
+        return moment
+    if moment.tzinfo is None:
+        raise TypeMismatchError(f"the timestamp {text!r} is naive; end it with Z or an offset such as +02:00")
+    raise TypeMismatchError(f"the timestamp {text!r} has a zone, but timestamp_ntz has none; remove it")
 
 
 def fit(value: Constant, kind: DataType) -> Scalar:
     """Give the physical value of a constant stored in a column of type `kind`.
 
     Integers fit wider types and, if nothing is lost, floats and decimals;
-    Decimals fit every number type that loses nothing; text becomes a date or
-    timestamp; nothing else is converted.
+    Decimals fit every number type that loses nothing; floats fit decimals that
+    hold them `as_written`; strings become dates or timestamps;
+    nothing else is converted.
 
     Raises
     ------
@@ -317,16 +402,17 @@ def fit(value: Constant, kind: DataType) -> Scalar:
     """
     if value is None:
         return None
-    if isinstance(value, Numeral):
-        value = value.beside(kind)
+    value = adapt(value, kind)
+    if isinstance(value, float) and kind.is_decimal and math.isfinite(value):
+        value = as_written(value)
     if isinstance(value, decimal.Decimal) and kind.is_number and not kind.is_decimal:
         value = _plain_number(value, kind)
     if kind.is_decimal and isinstance(value, (int, decimal.Decimal)) and not isinstance(value, bool):
         return _fit_decimal(value, kind)
     if isinstance(value, str) and kind is DataType.DATE:
         return physical(parse_date(value))
-    if isinstance(value, str) and kind is DataType.TIMESTAMP:
-        return physical(parse_timestamp(value))
+    if isinstance(value, str) and kind.is_timestamp:
+        return physical(parse_timestamp(value, kind))
     if isinstance(value, int) and not isinstance(value, bool):
         if kind.is_integer:
             low, high = INTEGER_RANGE[kind]
@@ -346,7 +432,7 @@ def fit(value: Constant, kind: DataType) -> Scalar:
         return narrow
     if own is kind:
         return physical(value)
-    raise TypeMismatchError(f"{value!r} is {describe(value)}, not {kind.value}{_fix(value, kind)}")
+    raise TypeMismatchError(f"{value!r} is {describe(value)}, not {kind.value}{conversion_hint(value, kind)}")
 
 
 def _fit_decimal(value: int | decimal.Decimal, kind: DataType) -> int:
@@ -366,7 +452,7 @@ def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
     """Give a Decimal as an int or float, exactly."""
     if kind.is_integer and value == value.to_integral_value():
         return int(value)
-    if kind.is_float and Fraction(float(value)) == value:
+    if kind.is_float and float(value) == value:
         return float(value)
     what = "whole number" if kind.is_integer else "exact form"
     raise TypeMismatchError(
@@ -397,6 +483,8 @@ def whole_as_float(value: int, kind: DataType) -> float:
 
 def describe(value: Constant) -> str:
     """Name a constant's type for a message."""
+    if isinstance(value, dt.datetime):
+        return "a naive datetime" if value.tzinfo is None else "timestamp"
     return "NULL" if value is None else _NAMES[type(value)]
 
 
@@ -409,11 +497,16 @@ _NAMES: dict[type, str] = {
     str: "string",
     bytes: "bytes",
     dt.date: "date",
-    dt.datetime: "timestamp",
+    UuidString: "UUID",
 }
 
 
-def _fix(value: Constant, kind: DataType) -> str:
+def conversion_hint(value: Constant, kind: DataType) -> str:
+    """Return the end of an error message: how to convert `value` to `kind`, or an empty string."""
+    if isinstance(value, dt.datetime) and kind is DataType.TIMESTAMP:
+        return "; give it a zone, for example value.replace(tzinfo=datetime.timezone.utc)"
+    if isinstance(value, dt.date) and kind is DataType.TIMESTAMP_NTZ:
+        return "; pass a datetime without a zone"
     if isinstance(value, bytes) and kind is DataType.STRING:
         return "; pass value.decode()"
     if isinstance(value, str) and kind is DataType.BYTES:
@@ -439,8 +532,9 @@ def python_value(kind: DataType, value: Scalar) -> object:
         return None
     if kind is DataType.DATE:
         return EPOCH.date() + dt.timedelta(days=value)  # type: ignore[arg-type]
-    if kind is DataType.TIMESTAMP:
-        return EPOCH + dt.timedelta(microseconds=value)  # type: ignore[arg-type]
+    if kind.is_timestamp:
+        epoch = EPOCH if kind is DataType.TIMESTAMP else _EPOCH_NTZ
+        return epoch + dt.timedelta(microseconds=value)  # type: ignore[arg-type]
     if kind.is_decimal:
         return decimal.Decimal(value).scaleb(-kind.scale, _EXACT)  # type: ignore[arg-type]
     return value
