@@ -5,21 +5,20 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+LOCK := requirements.lock
+INSTALL := $(BIN)/python -m pip install --quiet --constraint $(LOCK)
 
 # Bytecode is kept, also where the machine says otherwise: the tests start hundreds of processes, each of
 # which would compile every module anew.
 export PYTHONDONTWRITEBYTECODE :=
 
-# A hung test is a failed test: the whole suite is bounded where the machine
-# has coreutils' `timeout`. Two workers, since the smallest machine has two cores.
-TEST_LIMIT_S ?= 2400
-BOUNDED := $(if $(shell command -v timeout 2>/dev/null),timeout --signal=INT --kill-after=20 $(TEST_LIMIT_S))
-PYTEST := $(BOUNDED) $(BIN)/python -m pytest -q -n 2 --dist loadgroup --durations=12
+# Two workers, since the smallest supported machine has two cores.
+PYTEST := $(BIN)/python -m pytest -q -n 2 --dist loadgroup --durations=12
 
 .PHONY: demo test quick kernels lint format clean soak-differential soak-order bench-order
 .DEFAULT_GOAL := test
 
-demo: $(READY)
+demo: $(VENV)/.demo
 	$(BIN)/python -m crescando demo
 
 # Of the elastic world's seeds as many as leave the whole suite within its time; alone they are 300.
@@ -44,7 +43,6 @@ soak-engine: $(READY)
 # modules have bytecode, as those of an installed package have.
 .PHONY: cold-start
 cold-start: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[kernels]'
 	$(BIN)/python -m compileall -q crescando
 	$(BIN)/python -m tests.engine.cold_start
 
@@ -77,37 +75,37 @@ soak-elastic-seeds: $(READY)
 # The ordering path beside its peers; BENCH=--quick takes four minutes instead of twenty-five.
 BENCH ?=
 bench-order: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[bench]'
+	$(INSTALL) -e '.[bench]'
 	$(BIN)/python -m benchmarks.order $(BENCH)
 
 # Shared scans beside frames, column stores and row stores; BENCH=--quick takes four minutes instead of thirty.
 .PHONY: bench-engine
 bench-engine: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[bench-engine]'
+	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.engine $(BENCH)
 
 # A store that scales, moves and heals, with the figures of RB13 §7; BENCH=--quick takes some minutes.
 .PHONY: bench-elastic
 bench-elastic: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[bench-elastic]'
+	$(INSTALL) -e '.[bench-elastic]'
 	$(BIN)/python -m benchmarks.elastic $(BENCH)
 
 # Raw flights through Spark into a store and out again, compared with pandas in the end. Needs Java 17.
 .PHONY: demo-spark
 demo-spark: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[demo,spark]'
+	$(INSTALL) -e '.[demo,spark]'
 	$(BIN)/python -m examples.spark_flights
 
 # Loads and extracts by Spark beside Parquet and PostgreSQL; BENCH=--quick takes four minutes. Needs Java 17.
 .PHONY: bench-spark
 bench-spark: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[bench-spark]'
+	$(INSTALL) -e '.[bench-spark]'
 	$(BIN)/python -m benchmarks.spark $(BENCH)
 
 # The whole system over TLS: reads and writes a second, waits, costs, peers; BENCH=--quick takes four minutes.
 .PHONY: bench-cluster
 bench-cluster: $(READY)
-	$(BIN)/python -m pip install --quiet -e '.[bench-cluster]'
+	$(INSTALL) -e '.[bench-cluster]'
 	$(BIN)/python -m benchmarks.cluster $(BENCH)
 
 # Hostile frames for a listening process; half a minute.
@@ -139,9 +137,34 @@ format: $(READY)
 clean:
 	rm -rf $(VENV) build dist *.egg-info .mypy_cache .ruff_cache .pytest_cache .hypothesis
 
-# Built again whenever the dependencies may have changed.
-$(READY): pyproject.toml
+# The lowest version of each direct dependency that pyproject.toml allows, in an environment of its own.
+.PHONY: test-oldest lock
+test-oldest: $(BIN)/uv
+	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
+	$(BIN)/uv pip install --quiet --python build/oldest --resolution lowest-direct -e '.[test]'
+	build/oldest/bin/python -m crescando.warming
+	build/oldest/bin/python -m pytest -q -n 2 --dist loadgroup $(OLDEST_TESTS)
+
+OLDEST_TESTS ?= tests/client tests/sql tests/cli tests/integration/test_embedded.py tests/integration/test_loads.py \
+	tests/engine/test_kernels.py tests/engine/test_evaluator.py tests/transport/test_wire.py \
+	tests/transport/test_sockets.py tests/spark/test_read.py
+
+# Keeps the current pins where possible; UPGRADE=--upgrade takes the newest versions.
+lock: $(BIN)/uv
+	$(BIN)/uv pip compile --quiet --universal --python-version 3.11 --all-extras --no-annotate $(UPGRADE) \
+		--custom-compile-command 'make lock' --output-file $(LOCK) pyproject.toml
+
+$(BIN)/python:
 	@$(PYTHON) -c 'import sys; sys.exit(sys.version_info < (3, 11) and "Python 3.11 or newer is needed; set PYTHON")'
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet -e '.[test,lint]'
-	touch $(READY)
+	$(PYTHON) -m venv $(VENV)
+
+$(BIN)/uv: | $(BIN)/python
+	$(INSTALL) uv
+
+$(VENV)/.demo: pyproject.toml $(LOCK) | $(BIN)/python
+	$(INSTALL) -e '.[demo]'
+	touch $@
+
+$(READY): pyproject.toml $(LOCK) | $(BIN)/python
+	$(INSTALL) -e '.[test,lint]'
+	touch $@

@@ -35,6 +35,8 @@ if TYPE_CHECKING:
     from crescando.cluster import open
     from crescando.remote import connect, connect_async
 
+__version__ = "0.1.0"
+
 __all__ = [
     "Answer",
     "ColumnDef",

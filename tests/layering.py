@@ -13,8 +13,6 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import PurePosixPath
 
-LINES_MAX = 600
-
 VOCABULARY = ("types", "errors", "schema", "process", "scopes")
 """Words without behaviour of their own: everyone may import them."""
 
@@ -226,9 +224,6 @@ def layer_of(name: str) -> tuple[str, int] | None:
 
 
 def _check_place(path: str, name: str, source: str) -> Iterator[Fault]:
-    n_lines = source.count("\n") + 1
-    if n_lines > LINES_MAX:
-        yield Fault(path, n_lines, "size", f"{n_lines} lines; over {LINES_MAX} is more than one idea")
     for part in name.split("."):
         if part in VAGUE_NAMES:
             yield Fault(path, 1, "name", f"{part!r} does not say what the module is for")

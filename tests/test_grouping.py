@@ -1,14 +1,20 @@
-"""Tests that share a cluster or a Spark session go to one worker: the marker that says so is heeded."""
+"""Tests that share a cluster or a Spark session must run on one worker."""
 
-from __future__ import annotations
+import subprocess
+import sys
 
-import os
+GROUPED = """
+import pathlib, pytest
 
-import pytest
+@pytest.mark.xdist_group("shared")
+@pytest.mark.parametrize("n", range(8))
+def test_it(n, worker_id):
+    pathlib.Path(f"{worker_id}.ran").touch()
+"""
 
 
-@pytest.mark.xdist_group("a group")
-def test_a_group_is_part_of_the_name_by_which_workers_are_given_tests(request: pytest.FixtureRequest) -> None:
-    if "PYTEST_XDIST_WORKER" not in os.environ:
-        pytest.skip("no workers are used")
-    assert request.node.nodeid.endswith("@a group"), "this pytest and this pytest-xdist do not go together"
+def test_a_group_runs_on_one_worker(tmp_path):
+    (tmp_path / "test_grouped.py").write_text(GROUPED)
+    command = [sys.executable, "-m", "pytest", "-q", "-n", "2", "--dist", "loadgroup"]
+    subprocess.run(command, cwd=tmp_path, check=True, capture_output=True, timeout=180)
+    assert len(list(tmp_path.glob("*.ran"))) == 1

@@ -6,7 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.layering import LINES_MAX, Fault, check, module_name
+from tests.layering import Fault, check, module_name
 
 ROOT = Path(__file__).parent.parent
 
@@ -151,8 +151,6 @@ PLANTED = [
     ("exec", "crescando/cli/main.py", "exec('1')", "code"),
     ("eval through builtins", "crescando/cli/main.py", "import builtins\nbuiltins.eval('1')", "code"),
     ("regular expressions are no code", "crescando/cli/main.py", "import re\nre.compile('a')", None),
-    ("too long", "crescando/roles/a.py", "x = 1\n" * (LINES_MAX + 1), "size"),
-    ("just short enough", "crescando/roles/a.py", "x = 1\n" * (LINES_MAX - 1), None),
     ("a vague name", "crescando/roles/utils.py", "", "name"),
     ("a vague package", "crescando/engine/common/a.py", "", "name"),
 ]

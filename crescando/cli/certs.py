@@ -70,10 +70,8 @@ def add_to(commands: Any) -> None:
 
 
 def _certificates() -> Any:
-    try:
-        from crescando import certificates
-    except ImportError as error:
-        raise SpecError("certificates need the extra [tls]: install crescando[tls]") from error
+    from crescando import certificates
+
     return certificates
 
 

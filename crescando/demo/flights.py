@@ -127,7 +127,7 @@ def _locate() -> str:
     try:
         found = [path for path in files(DISTRIBUTION) or () if path.as_posix() == DATA_FILE]
     except PackageNotFoundError as error:
-        raise SpecError(f"the demo needs the package {DISTRIBUTION}: install crescando[demo]") from error
+        raise SpecError(f"the demo needs the package {DISTRIBUTION}: pip install {DISTRIBUTION}") from error
     if not found:
         raise SpecError(f"the installed {DISTRIBUTION} has no file {DATA_FILE}")
     return str(found[0].locate())

@@ -134,10 +134,7 @@ class Server:
         return FileCredentials(self._issue(processes))
 
     def _issue(self, processes: Iterable[ProcessId]) -> Path:
-        try:
-            from crescando.certificates import Authority
-        except ImportError as error:
-            raise SpecError("certificates need the extra [tls]: install crescando[tls]") from error
+        from crescando.certificates import Authority
 
         names = sorted(
             {f"{process.role}/{process.node}" for process in processes if process.role != "client"}

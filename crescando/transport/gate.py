@@ -9,7 +9,6 @@ cannot use up are left for the cluster's own processes.
 
 from __future__ import annotations
 
-import resource
 from collections import Counter
 from collections.abc import Callable, Hashable
 from typing import Generic, TypeVar
@@ -25,6 +24,8 @@ for clients; what is left is for the cluster's own processes, and for this one."
 
 def files_max() -> int:
     """Give how many sockets and files this process may have open."""
+    import resource  # Unix only, and an embedded store imports this module.
+
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
     return soft if soft != resource.RLIM_INFINITY else 1 << 20
 

@@ -6,6 +6,7 @@ import json
 import subprocess
 import sys
 from dataclasses import replace
+from importlib.metadata import version
 
 import pytest
 
@@ -142,3 +143,9 @@ def test_module_runs_as_a_program() -> None:
 
     assert done.returncode == 0
     assert "--json" in done.stdout
+
+
+def test_version_is_that_of_the_distribution(capsys):
+    with pytest.raises(SystemExit, match="0"):
+        main(["--version"])
+    assert capsys.readouterr().out == f"crescando {version('crescando')}\n"
