@@ -7,6 +7,7 @@ nearest, so that no setting is ever silently without effect.
 
 from __future__ import annotations
 
+import codecs
 import math
 import re
 import tomllib
@@ -145,11 +146,15 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
     """
     path = Path(path)
     try:
-        with path.open("rb") as file:
-            tables = tomllib.load(file)
+        content = path.read_bytes()
+        # Windows editors write a byte order mark, and PowerShell redirects to UTF-16.
+        is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+        tables = tomllib.loads(content.decode("utf-16" if is_utf16 else "utf-8-sig"))
     except OSError as error:
         raise SpecError(f"{path} cannot be read: {error.strerror}; give another file with -f") from error
-    except (tomllib.TOMLDecodeError, UnicodeDecodeError) as error:
+    except UnicodeDecodeError as error:
+        raise SpecError(f"{path} has an invalid byte at offset {error.start}; save it as UTF-8") from error
+    except tomllib.TOMLDecodeError as error:
         raise SpecError(f"{path} is no TOML: {error}") from error
     try:
         return _made(path, tables)

@@ -174,3 +174,9 @@ def test_a_process_is_found_by_name_and_missed_with_the_nearest(tmp_path: Path) 
 def test_addresses_may_be_of_the_sixth_version() -> None:
     assert parse_address("[::1]:7401") == ("::1", 7401)
     assert parse_address("host.example:1") == ("host.example", 1)
+
+
+@pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])
+def test_file_may_start_with_a_byte_order_mark(tmp_path, encoding):
+    (tmp_path / "cluster.toml").write_text('[cluster]\r\nname = "saved"\r\n', encoding=encoding)
+    assert read_cluster_file(tmp_path / "cluster.toml").name == "saved"
