@@ -27,6 +27,9 @@ AT_ONCE = 1 << 11
 AHEAD = 1 << 14
 """Operations that may wait while a thread goes on submitting: the loop always finds enough."""
 
+TURN_MAX_S = 0.02
+"""Longest wait for the end of a caller's event loop iteration; a notebook cell is one long iteration."""
+
 LOOK_S = 0.1
 """So often whoever waits for the loop looks whether it has ended."""
 
@@ -63,7 +66,7 @@ class Submitted(Generic[E]):
         self._count = count
         self._waiting: deque[E] = deque()
         self._n_added = self._n_taken = 0
-        self._is_handed_over = False
+        self._is_handed_over = self._has_timer = False
         self._turn: AbstractEventLoop | None = None
         """The event loop whose turn's end hands over what waits."""
 
@@ -96,6 +99,16 @@ class Submitted(Generic[E]):
             self._loop.hand_over(self._take_some)
         else:
             here.call_soon(self.hurry)
+            if not self._has_timer:
+                self._has_timer = True
+                self._soon(self._start_timer)
+
+    def _start_timer(self) -> None:
+        self._loop.loop.call_later(TURN_MAX_S, self._on_timer)
+
+    def _on_timer(self) -> None:
+        self._has_timer = False
+        self.hurry()
 
     def make_room(self) -> None:
         """Wait until what waits is taken, if it is much.

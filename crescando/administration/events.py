@@ -282,7 +282,7 @@ class EventStream:
     def __next__(self) -> Occurrence:
         self._desk.check_process()
         try:
-            return wait(self._steps(), self._timeout_s, what="the next event", twin="async for event in …")
+            return wait(self._steps(), self._timeout_s, what="the next event")
         except (DeadlineError, ClosedError):
             raise StopIteration from None
 

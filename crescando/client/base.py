@@ -7,7 +7,7 @@ that the same verbs serve an embedded store and, later, a remote one.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from dataclasses import dataclass
 from typing import Any, Literal, Protocol, overload
@@ -384,6 +384,10 @@ class Backend(Protocol):
         ClosedError
             If the session or store is closed.
         """
+        ...
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run a callback after a delay; safe to call from a finalizer."""
         ...
 
     def hurry(self) -> None:

@@ -26,6 +26,7 @@ from crescando.client.batch import Batch
 from crescando.client.progress import Progress
 from crescando.client.promise import Promise
 from crescando.client.stretches import stretches
+from crescando.client.unread import UnreadWrites
 from crescando.client.waiting import TIMEOUT_S_DEFAULT, Steps
 from crescando.errors import ClosedError, RefusedError, StatementError, UnknownTableError
 from crescando.schema import TableSchema
@@ -75,6 +76,7 @@ class Desk:
         self.backend = backend
         self.timeout_s = timeout_s
         self.progress = Progress()
+        self.unread = UnreadWrites(backend)
         self._generation = _process.generation
         self.lock = threading.Lock()
         self._is_closed = False

@@ -18,12 +18,14 @@ from crescando.client.base import ReadOutcome, WriteOutcome
 from crescando.client.eventloop import waits_here
 from crescando.client.flight import Desk, Flight
 from crescando.client.outcome import WriteResult, summarise
+from crescando.client.unread import failure
 from crescando.client.waiting import Awaited, Steps, checked_timeout, passed, wait, wait_async
 from crescando.engine.statement import Returned
 from crescando.errors import DeadlineError, RowsRejectedError
 from crescando.schema import TableSchema
 
 T = TypeVar("T")
+V = TypeVar("V")
 
 
 class _Handle(Generic[T]):
@@ -61,9 +63,7 @@ class _Handle(Generic[T]):
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         self._desk.backend.hurry()
-        return wait(
-            self._steps(), seconds, what=self._name(), twin="await handle, which the _nowait form gives"
-        )
+        return wait(self._steps(), seconds, what=self._name())
 
     async def wait(self, timeout_s: float | None = None) -> T:
         """Await the result; the twin of `result` for event loops."""
@@ -75,7 +75,7 @@ class _Handle(Generic[T]):
         return self.wait().__await__()
 
     def __repr__(self) -> str:
-        return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'on its way'}>"
+        return f"<{type(self).__name__} of {self._name()}, {'done' if self.done() else 'in flight'}>"
 
 
 class ControlHandle(_Handle[T]):
@@ -217,6 +217,25 @@ class _Durable(_Handle[T]):
     def _stable_steps(self) -> Steps[None]:
         raise NotImplementedError
 
+    def _result_steps(self) -> Steps[T]:
+        raise NotImplementedError
+
+    def _mark_read(self) -> None:
+        """Record that the caller has seen the outcome, so that a failure is not logged."""
+        raise NotImplementedError
+
+    def _steps(self) -> Steps[T]:
+        result = yield from self._raising_to_caller(self._result_steps())
+        self._mark_read()
+        return result
+
+    def _raising_to_caller(self, steps: Steps[V]) -> Steps[V]:
+        try:
+            return (yield from steps)
+        except Exception:
+            self._mark_read()
+            raise
+
     def stable(self, timeout_s: float | None = None) -> None:
         """Wait until every correct replica has the write, executed or not.
 
@@ -228,13 +247,13 @@ class _Durable(_Handle[T]):
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         self._desk.backend.hurry()
-        wait(self._stable_steps(), seconds, what=self._name(), twin="await handle.wait_stable()")
+        wait(self._raising_to_caller(self._stable_steps()), seconds, what=self._name())
 
     async def wait_stable(self, timeout_s: float | None = None) -> None:
         """Await stability; the twin of `stable` for event loops."""
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        await Awaited(wait_async(self._stable_steps(), seconds, what=self._name))
+        await Awaited(wait_async(self._raising_to_caller(self._stable_steps()), seconds, what=self._name))
 
 
 class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
@@ -244,6 +263,22 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
     _schema: TableSchema
     _returning: Sequence[Returned]
     _flights: Sequence[Flight]
+
+    def __post_init__(self) -> None:
+        self._desk.unread.held[id(self)] = (self._schema.name, self._flights)
+
+    def __del__(self) -> None:
+        write = self._desk.unread.held.pop(id(self), None)
+        if write is not None and not self._desk.is_forked:
+            self._desk.unread.discard(write)
+
+    def _mark_read(self) -> None:
+        self._desk.unread.held.pop(id(self), None)
+
+    def __repr__(self) -> str:
+        # A notebook displays a cell's last handle and keeps it alive.
+        state = (failure(self._flights) or "done") if self.done() else "in flight"
+        return f"<WriteHandle of {self._name()}, {state}>"
 
     @staticmethod
     def of_one(desk: Desk, schema: TableSchema, returning: Sequence[Returned], flight: Flight) -> WriteHandle:
@@ -261,11 +296,11 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         if not self.done():
             return None
         try:
-            return self.result(0, check=False).position
+            return wait(self._result_steps(), 0.0, what=self._name()).position
         except Exception:  # noqa: BLE001  # A write that failed has no position.
             return None
 
-    def _steps(self) -> Steps[WriteResult]:
+    def _result_steps(self) -> Steps[WriteResult]:
         outcomes: list[WriteOutcome] = []
         for flight in self._flights:
             outcomes.append((yield from flight.outcome_steps()))
@@ -306,6 +341,7 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
             outcome = flights[0].taken()
             if outcome is not None:
                 self._desk.check_process()
+                self._mark_read()
                 return _checked(summarise(self._schema, (outcome,), self._returning), check)
         return _checked(super().result(timeout_s), check)
 
@@ -343,10 +379,14 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
         """Its place in the global order, once executed; None before."""
         return self._writes[0].position if self._writes else None
 
-    def _steps(self) -> Steps[tuple[WriteResult, ...]]:
+    def _mark_read(self) -> None:
+        for each in self._writes:
+            each._mark_read()
+
+    def _result_steps(self) -> Steps[tuple[WriteResult, ...]]:
         results: list[WriteResult] = []
         for each in self._writes:
-            results.append((yield from each._steps()))
+            results.append((yield from each._result_steps()))
         return tuple(results)
 
     def _stable_steps(self) -> Steps[None]:

@@ -337,7 +337,7 @@ class StagedPart:
         self._position = -1
         self._receipt: PartReceipt | None = None
 
-    def write(self, rows: object, timeout_s: float | None = None) -> None:
+    def write(self, rows: object, timeout_s: float | None = None, *, nan_is_null: bool | None = None) -> None:
         """Stage rows, in any form that `Table.insert` takes; waits first, while too much is on its way.
 
         Parameters
@@ -345,6 +345,8 @@ class StagedPart:
         rows : object
         timeout_s : float, optional
             Of the wait, if there is one.
+        nan_is_null : bool, optional
+            As for `Table.insert`.
 
         Raises
         ------
@@ -363,7 +365,7 @@ class StagedPart:
         self._check_open()
         self._keep_alive()
         self._send_all(timeout_s)
-        self._cut = self._chunks.add(rows, self._desk.backend.borders())
+        self._cut = self._chunks.add(rows, self._desk.backend.borders(), nan_is_null)
         self._send_some()
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
@@ -491,7 +493,7 @@ class StagedPart:
                 outcome: WriteOutcome = pending.result()
             return outcome
 
-        outcome = wait(steps(), seconds, what=f"a chunk of {self!r}", twin="await in another thread")
+        outcome = wait(steps(), seconds, what=f"a chunk of {self!r}")
         rejected = [count for count in outcome.counts if count.rejection is not None]
         if rejected:
             first = min((count.rejection for count in rejected if count.rejection), key=rank_of)

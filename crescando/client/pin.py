@@ -184,7 +184,7 @@ def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | No
     """Pin tables at one position; see `Session.pin`."""
     desk.check_usable()
     lease_s = checked_lease(lease_s)
-    deadline = _Deadline(desk, timeout_s, "the pin of a snapshot", "store.pin")
+    deadline = _Deadline(desk, timeout_s, "the pin of a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     catalog = deadline.wait(desk.backend.refresh_catalog())
@@ -451,17 +451,16 @@ def _nothing(ticket: PinTicket, shape: Shape) -> Answer:
 class _Deadline:
     """What is left of the time of one call."""
 
-    def __init__(self, desk: Desk, timeout_s: float | None, what: str, verb: str) -> None:
+    def __init__(self, desk: Desk, timeout_s: float | None, what: str) -> None:
         self._seconds = checked_timeout(timeout_s, desk.timeout_s)
         self._end_s = time.monotonic() + self._seconds
         self._what = what
-        self._twin = f"await asyncio.to_thread({verb}, …)"
 
     def left_s(self) -> float:
         return max(0.0, self._end_s - time.monotonic())
 
     def wait(self, future: Future[T]) -> T:
-        return wait(_result_of(future), self.left_s(), what=self._what, twin=self._twin)
+        return wait(_result_of(future), self.left_s(), what=self._what)
 
 
 def _result_of(future: Future[T]) -> Steps[T]:
@@ -476,7 +475,7 @@ def _is_done(future: Future[Any], timeout_s: float) -> bool:
         yield future
 
     try:
-        wait(steps(), max(0.0, timeout_s), what="a pinned snapshot", twin="await asyncio.to_thread(…)")
+        wait(steps(), max(0.0, timeout_s), what="a pinned snapshot")
     except DeadlineError:
         return False
     return True

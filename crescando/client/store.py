@@ -115,7 +115,7 @@ class Session:
         schema : TableSchema or str
             The whole schema; or a name, and the rest from `like`.
         like : object
-            A frame whose types the columns get; see `schema_from`. No rows are loaded.
+            A frame whose types the columns get; see `schema_from`. No rows are loaded or consumed.
         partition_key, primary_key, partition
             As for `schema_from`.
         timeout_s : float, optional
@@ -437,6 +437,7 @@ class Session:
             return
         if self._desk.refuse_new_work():
             self._desk.backend.close(seconds)
+            self._desk.unread.close()
 
     @property
     def is_closed(self) -> bool:
@@ -571,6 +572,7 @@ class Store(Session, Generic[C]):
         for session in sessions:
             session.close(max(0.0, end - time.monotonic()))
         self._desk.backend.close(max(0.0, end - time.monotonic()))
+        self._desk.unread.close()
         self._shutdown(max(0.0, end - time.monotonic()))
 
     def __repr__(self) -> str:

@@ -84,12 +84,19 @@ class Draft(Desk):
         """Whether the outcome is known, or nothing was sent and never will be."""
         return bool(self._ended) if self._flight is None else self._flight.is_done()
 
-    @property
-    def handle(self) -> TransactionHandle:
+    def take_handles(self) -> list[WriteHandle]:
+        """Hand over the writes' handles, which refer to this draft in a cycle that is never collected."""
+        handles, self._handles = self._handles, []
+        if self._flight is None:
+            for handle in handles:
+                handle._mark_read()  # The caller sees the exception that ended the block.
+        return handles
+
+    def handle(self, writes: Sequence[WriteHandle]) -> TransactionHandle:
         """Everything on its way; raises as `flight`, but if there was nothing to send."""
         if self._ended == _EMPTY:
             return TransactionHandle(self._home, None, ())
-        return TransactionHandle(self._home, self.flight, self._handles)
+        return TransactionHandle(self._home, self.flight, writes)
 
     def check_usable(self) -> None:
         """Refuse new work on a closed session, and behind the end of the block."""
@@ -200,6 +207,7 @@ class Transaction:
     def __init__(self, desk: Desk, find: Callable[[str], Table]) -> None:
         self._draft = Draft(desk)
         self._find = find
+        self._writes: list[WriteHandle] = []
 
     def table(self, name: str) -> Table:
         """Give a table whose writes belong to the transaction.
@@ -233,7 +241,7 @@ class Transaction:
         RefusedError
             If it ended by an exception, so that nothing was sent.
         """
-        return self._draft.handle
+        return self._draft.handle(self._writes)
 
     def __enter__(self) -> Self:
         self._draft.check_usable()
@@ -242,10 +250,13 @@ class Transaction:
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if error is None:
-            self._draft.submit()
-        else:
-            self._draft.abandon(f"its block ended by {type(error).__name__}")
+        try:
+            if error is None:
+                self._draft.submit()
+            else:
+                self._draft.abandon(f"its block ended by {type(error).__name__}")
+        finally:
+            self._writes += self._draft.take_handles()
 
     def __repr__(self) -> str:
         return f"<transaction {self._draft.number or 'not sent'}>"

@@ -2,13 +2,11 @@
 
 Rules of the file: what is to be waited for is written once, as a generator
 that yields promises (`Steps`); the two drivers here wait for them. A wait that
-ends early cancels nothing: the operation goes on. A blocking wait inside a
-running event loop would stop the loop, so it is refused, with its twin named.
+ends early cancels nothing: the operation goes on.
 """
 
 from __future__ import annotations
 
-import asyncio
 import time
 from collections.abc import Callable, Generator
 from threading import Lock
@@ -16,7 +14,7 @@ from typing import Any, Generic, TypeVar
 
 from crescando.client.eventloop import waits_here
 from crescando.client.promise import Waitable
-from crescando.errors import CrescandoError, DeadlineError, StatementError
+from crescando.errors import DeadlineError, StatementError
 
 T = TypeVar("T")
 
@@ -48,7 +46,7 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     return wanted
 
 
-def wait(steps: Steps[T], timeout_s: float, *, what: str, twin: str) -> T:
+def wait(steps: Steps[T], timeout_s: float, *, what: str) -> T:
     """Block until the steps are done.
 
     Parameters
@@ -57,15 +55,11 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, twin: str) -> T:
     timeout_s : float
     what : str
         What is waited for, for the message of a passed deadline.
-    twin : str
-        What to write instead inside an event loop.
 
     Raises
     ------
     DeadlineError
         If the time is over first.
-    CrescandoError
-        If the wait would block a running event loop.
     """
     end: float | None = None
     try:
@@ -73,7 +67,6 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, twin: str) -> T:
             promise = next(steps)
             if promise.done():
                 continue
-            _refuse_in_event_loop(what, twin)
             now = time.monotonic()
             end = now + timeout_s if end is None else end
             if not _block(promise, max(0.0, end - now)) and not promise.done():
@@ -141,14 +134,6 @@ class Awaited(Generic[T]):
 
     def __await__(self) -> Generator[Any, None, T]:
         return self._steps
-
-
-def _refuse_in_event_loop(what: str, twin: str) -> None:
-    try:
-        asyncio.get_running_loop()
-    except RuntimeError:
-        return
-    raise CrescandoError(f"waiting here for {what} would block the running event loop; write {twin}")
 
 
 def passed(what: str, timeout_s: float) -> DeadlineError:

@@ -123,6 +123,9 @@ class EngineBackend:
             self._send(request, pending)
         return batch
 
+    def call_later(self, seconds, callback):
+        """This backend has no clock; unread failures are logged on close."""
+
     def hurry(self) -> None:
         """Nothing waits."""
 

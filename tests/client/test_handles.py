@@ -16,7 +16,6 @@ from crescando.client.expression import col
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
-    CrescandoError,
     DeadlineError,
     LostError,
     ReadLostError,
@@ -54,7 +53,7 @@ def test_writes_return_at_once_and_are_counted_until_answered(
     assert session.in_flight() == 5
     assert not any(handle.done() for handle in handles)
     assert handles[0].position is None
-    assert "on its way" in repr(handles[0])
+    assert "in flight" in repr(handles[0])
     backend.release()
     assert session.in_flight() == 0
     assert all(handle.done() for handle in handles)
@@ -151,27 +150,6 @@ def test_a_thousand_awaitables_at_once(flights: Table, backend: EngineBackend) -
         assert len(await asyncio.gather(*tasks)) == 1000
 
     asyncio.run(main())
-
-
-def test_blocking_inside_an_event_loop_names_the_twin(
-    session: Session, flights: Table, backend: EngineBackend
-) -> None:
-    async def main() -> None:
-        done = flights.insert({"id": 1})
-        assert done.result().affected == 1, "what is known needs no wait"
-        backend.hold()
-        for call, twin in (
-            (flights.insert({"id": 2}).result, "await handle"),
-            (flights.insert({"id": 3}).stable, r"await handle\.wait_stable\(\)"),
-            (flights.select, "await"),
-            (session.tables, "await"),
-        ):
-            with pytest.raises(CrescandoError, match=twin):
-                call()
-
-    asyncio.run(main())
-    backend.release()
-    assert flights.count() == 3
 
 
 @pytest.mark.parametrize(

@@ -102,7 +102,7 @@ def test_nothing_is_known_or_added_at_the_wrong_time(session: Session) -> None:
     with writing:
         handle = writing.table("flights").delete("id = 1")
         assert "not sent" in repr(writing)
-        assert "on its way" in repr(handle)
+        assert "in flight" in repr(handle)
         for ask in (handle.result, handle.stable, lambda: writing.handle):
             with pytest.raises(errors.StatementError, match="when its block ends"):
                 ask()

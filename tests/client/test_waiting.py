@@ -109,7 +109,7 @@ def awaited(*promises: Waitable, timeout_s: float) -> Awaited[str]:
 def test_a_deadline_ends_a_wait_and_nothing_else() -> None:
     promise: Promise[None] = Promise()
     with pytest.raises(DeadlineError):
-        wait(steps(promise), 0.0, what="it", twin="that")
+        wait(steps(promise), 0.0, what="it")
 
     async def main() -> str:
         for timeout_s in (0.0, 0.01):

@@ -17,7 +17,6 @@ from crescando.administration.verbs import Administration
 from crescando.cluster import Cluster
 from crescando.errors import (
     ClosedError,
-    CrescandoError,
     DeadlineError,
     MoveDroppedError,
     NoQuorumError,
@@ -400,8 +399,7 @@ def test_everything_can_be_awaited(patient: crescando.Store[Cluster]) -> None:
                 break
         with pytest.raises(MoveDroppedError):
             await move
-        with pytest.raises(CrescandoError, match="would block the running event loop"):
-            cluster.status()
+        assert not cluster.status().changes
         return kinds(seen)
 
     assert asyncio.run(administer()) == [TableChanged, Joined, Began, Dropped]

@@ -152,19 +152,6 @@ def test_await_handle_gives_the_result(store: crescando.Store) -> None:
     asyncio.run(main())
 
 
-def test_a_blocking_wait_inside_a_running_loop_is_refused_with_its_twin(store: crescando.Store) -> None:
-    async def main() -> None:
-        table = store.table("counters")
-        with standstill(store):
-            handle = table.update("k = 3", {"v": 7})
-            with pytest.raises(errors.CrescandoError, match="await"):
-                handle.result()
-        await handle
-
-    asyncio.run(main())
-    assert total(store) == 7
-
-
 def test_a_cancelled_wait_cancels_nothing_else(store: crescando.Store) -> None:
     async def main() -> None:
         table = store.table("counters")
