@@ -10,7 +10,7 @@ the causes it raised; the caller drops causes on such rows.
 from __future__ import annotations
 
 from collections.abc import Callable
-from decimal import ROUND_HALF_UP, Context, Decimal
+from decimal import ROUND_DOWN, ROUND_HALF_UP, Context, Decimal
 from typing import Any
 
 import numpy as np
@@ -29,6 +29,7 @@ _NEAR_LIMIT = (2.0**63 * (1 - 2.0**-50), 2.0**63 * (1 + 2.0**-50))
 
 _INT64_MIN = -(1 << 63)
 _EXACT_FLOAT = 1 << 53
+_EXACT_TENS = np.array([float(10**n) for n in range(23)])
 
 
 def widen(array: Array, real: bool) -> Array:
@@ -163,6 +164,24 @@ def floor(array: Array) -> Raised:
     return array, None
 
 
+def ceil(array: Array) -> Raised:
+    """Return the smallest whole number not below; integers are unchanged."""
+    if array.dtype.kind == "f":
+        return np.ceil(array.astype(np.float64)), None
+    return array, None
+
+
+def sign(array: Array) -> Raised:
+    """Return -1, 0 or 1 as int64 or float64; NaN stays NaN."""
+    return np.sign(widen(array, array.dtype.kind == "f")), None
+
+
+def square_root(array: Array) -> Raised:
+    """Return the square roots of float64 values; a negative one is an error."""
+    negative = array < 0
+    return np.sqrt(np.where(negative, 0.0, array)), raised(negative, Cause.INVALID_ARGUMENT)
+
+
 BINARY: dict[str, Callable[[Array, Array, bool], Raised]] = {
     "+": add,
     "-": subtract,
@@ -173,26 +192,54 @@ BINARY: dict[str, Callable[[Array, Array, bool], Raised]] = {
     "%": remainder,
 }
 
-UNARY: dict[str, Callable[[Array], Raised]] = {"neg": negate, "abs": absolute, "floor": floor}
+UNARY: dict[str, Callable[[Array], Raised]] = {
+    "neg": negate,
+    "abs": absolute,
+    "floor": floor,
+    "ceil": ceil,
+    "sign": sign,
+}
 
 
 def round_half_away(array: Array, digits: Array | None) -> Raised:
-    """Round to decimal digits, ties of the exact binary value away from zero (projections only)."""
-    n = len(array) if digits is None else max(len(array), len(digits))
+    """Round to decimal digits, ties of the exact binary value away from zero."""
+    return _quantize(array, digits, toward_zero=False)
+
+
+def truncate(array: Array, digits: Array | None) -> Raised:
+    """Drop decimal digits; of a float, those that it prints with, so that 0.29 stays 0.29."""
+    return _quantize(array, digits, toward_zero=True)
+
+
+def _quantize(array: Array, digits: Array | None, *, toward_zero: bool) -> Raised:
     places = np.zeros(1, np.int64) if digits is None else np.clip(digits.astype(np.int64), -400, 400)
+    array, places = np.broadcast_arrays(array, places)
     whole = array.dtype.kind != "f"
-    values = np.broadcast_to(array, n).tolist()
-    exponents = np.broadcast_to(places, n).tolist()
-    context = Context(prec=1200, rounding=ROUND_HALF_UP)
-    error = np.zeros(n, np.uint8)
-    result = np.zeros(n, array.dtype if whole else np.float64)
-    for row, (value, exponent) in enumerate(zip(values, exponents, strict=True)):
-        if (whole and exponent >= 0) or value != value or value in (np.inf, -np.inf):
-            result[row] = value
-            continue
-        rounded = Decimal(value).quantize(Decimal(1).scaleb(-exponent), context=context)
+    if whole:
+        result, done = array.copy(), places >= 0
+    else:
+        result, done = _quantize_floats(array.astype(np.float64), places, toward_zero=toward_zero)
+    context = Context(prec=1200, rounding=ROUND_DOWN if toward_zero else ROUND_HALF_UP)
+    error = np.zeros(len(array), np.uint8)
+    rows = (~done).nonzero()[0]
+    for row, value, n in zip(rows.tolist(), array[rows].tolist(), places[rows].tolist(), strict=True):
+        exact = Decimal(repr(value) if toward_zero else value)
+        rounded = exact.quantize(Decimal(1).scaleb(-n), context=context)
         try:
             result[row] = int(rounded) if whole else float(rounded)
         except OverflowError:
             error[row] = Cause.OVERFLOW
+    error[np.isinf(result) & ~done] = Cause.OVERFLOW
     return result, error if error.any() else None
+
+
+def _quantize_floats(array: Array, places: Array, *, toward_zero: bool) -> tuple[Array, Mask]:
+    """Return results in float arithmetic, and the rows far enough from a boundary to trust them."""
+    usable = np.clip(places, 0, len(_EXACT_TENS) - 1)
+    factor, finite = _EXACT_TENS[usable], np.isfinite(array)
+    with np.errstate(over="ignore", invalid="ignore"):
+        scaled = np.abs(array) * factor + (0.0 if toward_zero else 0.5)
+        result = np.copysign(np.floor(scaled) / factor, array)
+        clear = np.abs(scaled - np.rint(scaled)) > scaled * 2.0**-50
+    done = (usable == places) & (clear | (result == array)) & (scaled < 2.0**48)
+    return np.where(finite, result, array), done | ~finite

@@ -167,6 +167,18 @@ def floor(value: Value) -> Raised:
     return floor_to(value.data, value.type.scale, 0)[0], None
 
 
+def ceil(value: Value) -> Raised:
+    """Return the smallest whole number not below, of scale 0."""
+    return -floor_to(-value.data, value.type.scale, 0)[0], None
+
+
+def truncate(value: Value, digits: Array | None) -> Raised:
+    """Keep so many digits after the point, rounding toward zero; the scale is unchanged."""
+    scale, units = value.type.scale, value.data.astype(np.int64)
+    places = 0 if digits is None else np.clip(digits.astype(np.int64), scale - 18, scale)
+    return units - np.fmod(units, POWERS[scale - places]), None
+
+
 def round_half_away(value: Value, digits: Array | None) -> Raised:
     """Round to so many digits after the point (before it, if negative); the scale stays."""
     scale = value.type.scale

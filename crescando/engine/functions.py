@@ -87,15 +87,15 @@ class Operator:
     typing : callable
         Gives the result's type from the arguments' types, or raises
         `TypeMismatchError`.
-    projection_only : bool
-        Whether results may differ between platforms, so that writes and
-        predicates must not use it.
+    wanted : tuple of DataType or None
+        By position, the types that untyped constants take; None or missing for no preference.
     """
 
     name: str
     arity: tuple[int, int]
     typing: Callable[[str, Types], DataType]
-    projection_only: bool = False
+    wanted: tuple[DataType | None, ...] = ()
+    projection_only = False
 
 
 def is_comparable(left: DataType, right: DataType) -> bool:
@@ -165,12 +165,6 @@ def _comparison(op: str, types: Types) -> DataType:
         raise TypeMismatchError(
             f"{op!r} cannot compare {types[0].value} with {types[1].value}; cast one of them"
         )
-    return DataType.BOOL
-
-
-def _like(op: str, types: Types) -> DataType:
-    if any(kind is not DataType.STRING for kind in types):
-        raise _refuse(op, types, "a string and a string pattern")
     return DataType.BOOL
 
 
@@ -302,6 +296,27 @@ def _calendar(result: DataType | None, *accepted: DataType) -> Callable[[str, Ty
     return typing
 
 
+def _sign(op: str, types: Types) -> DataType:
+    return DataType.INT64 if _unary_number(op, types).is_exact else DataType.FLOAT64
+
+
+def _shift(*accepted: DataType) -> Callable[[str, Types], DataType]:
+    """Type a function that moves a date or timestamp by a whole number of units."""
+
+    def typing(op: str, types: Types) -> DataType:
+        if types[0] not in accepted or not types[1].is_integer:
+            raise _refuse(op, types, " or ".join(kind.value for kind in accepted) + ", and an integer")
+        return types[0]
+
+    return typing
+
+
+def _micros_between(op: str, types: Types) -> DataType:
+    if not all(kind.is_timestamp for kind in types):
+        raise _refuse(op, types, "two timestamps")
+    return DataType.INT64
+
+
 def _table() -> dict[str, Operator]:
     entries: list[Operator] = []
 
@@ -310,13 +325,18 @@ def _table() -> dict[str, Operator]:
         least: int,
         most: int,
         typing: Callable[[str, Types], DataType],
-        projection_only: bool = False,
+        *wanted: DataType | None,
     ) -> None:
-        entries.extend(Operator(name, (least, most), typing, projection_only) for name in names.split())
+        entries.extend(Operator(name, (least, most), typing, wanted) for name in names.split())
 
+    def fixed(names: str, least: int, result: DataType, *arguments: DataType) -> None:
+        typing = _exactly(result, *(None if kind.is_integer else kind for kind in arguments))
+        add(names, least, len(arguments), typing, *arguments)
+
+    integer, real = DataType.INT64, DataType.FLOAT64
     string, date, timestamp = DataType.STRING, DataType.DATE, DataType.TIMESTAMP
     add("= <> < <= > >= in", 2, 2, _comparison)
-    add("like", 2, 2, _like)
+    fixed("like ilike", 2, DataType.BOOL, string, string, string)
     add("is_null", 1, 1, _any_to_bool)
     add("is_true is_false is_unknown not", 1, 1, _logical)
     add("and or", 2, ARGUMENTS_MAX, _logical)
@@ -326,15 +346,29 @@ def _table() -> dict[str, Operator]:
     add("floordiv", 2, 2, _floor_division)
     add("truediv", 2, 2, _true_division)
     add("neg abs", 1, 1, _unary_number)
-    add("floor", 1, 1, _floor)
-    add("round", 1, 2, _round, projection_only=True)
+    add("floor ceil", 1, 1, _floor)
+    add("round trunc", 1, 2, _round, None, integer)
+    add("sign", 1, 1, _sign)
+    add("sqrt", 1, 1, _true_division, real)
+    add("power", 2, 2, _true_division, real, real)
+    add("add_months", 2, 2, _shift(*TEMPORAL), None, integer)
+    add("add_micros", 2, 2, _shift(*TIMESTAMPS), timestamp, integer)
+    add("micros_between", 2, 2, _micros_between, timestamp, timestamp)
     add("date_add", 2, 2, _exactly(date, date, None))
     add("date_diff", 2, 2, _exactly(DataType.INT64, date, date))
     add("concat", 2, 2, _concat)
     add("lower upper", 1, 1, _exactly(string, string))
     add("length", 1, 1, _length)
     add("substr", 2, 3, _substr)
-    add("coalesce", 1, ARGUMENTS_MAX, _coalesce)
+    fixed("starts_with ends_with contains", 2, DataType.BOOL, string, string)
+    fixed("trim ltrim rtrim", 1, string, string, string)
+    fixed("replace", 3, string, string, string, string)
+    fixed("strpos", 2, integer, string, string)
+    fixed("left right repeat", 2, string, string, integer)
+    fixed("lpad rpad", 2, string, string, integer, string)
+    fixed("reverse", 1, string, string)
+    fixed("split_part", 3, string, string, string, integer)
+    add("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce)
     add("nullif", 2, 2, _nullif)
     add("case", 3, ARGUMENTS_MAX, _case)
     for field in EXTRACT_FIELDS:

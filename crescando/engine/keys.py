@@ -71,7 +71,7 @@ def equal_to(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, right
         mask = compare_units(left, right, left_scale, right_scale) == 0
     else:
         mask = left == right
-    return mask
+    return np.asarray(mask)
 
 
 def key_intervals(

@@ -7,11 +7,13 @@ may trap; results outside the years 1 to 9999 are errors.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.arithmetic import add
 from crescando.engine.functions import (
     DATE_MAX,
     DATE_MIN,
@@ -24,7 +26,8 @@ from crescando.engine.values import Errors, raised
 from crescando.schema import DataType
 
 DAY_US = 86_400_000_000
-_UNIT_US = {"day": DAY_US, "hour": 3_600_000_000, "minute": 60_000_000}
+_UNIT_US = {"day": DAY_US, "hour": 3_600_000_000, "minute": 60_000_000, "second": 1_000_000}
+_UNIT_MONTHS = {"year": 12, "quarter": 3, "month": 1}
 
 Array = NDArray[Any]
 Raised = tuple[Array, Errors | None]
@@ -69,23 +72,50 @@ def _days(kind: DataType, data: Array) -> I64:
 
 
 def truncate(unit: str, kind: DataType, data: Array) -> Array:
-    """Give the beginning of the year, month, day, hour or minute."""
-    if unit in _UNIT_US:
+    """Return the start of a unit of `TRUNC_UNITS`; weeks start on Monday."""
+    if unit in _UNIT_US and kind.is_timestamp:
         wide: I64 = data.astype(np.int64, copy=False)
         return wide - wide % _UNIT_US[unit]
-    year, month, _ = civil(_days(kind, data))
-    days = days_of(year, month if unit == "month" else np.ones_like(month))
+    days = _days(kind, data)
+    if unit == "week":
+        days = _monday(days)
+    elif unit != "day":
+        year, month, _ = civil(days)
+        days = days_of(year, month - (month - 1) % _UNIT_MONTHS[unit])
     if kind is DataType.DATE:
         return days.astype(np.int32)
     return days * DAY_US
 
 
+def _monday(days: I64) -> I64:
+    return days - (days + 3) % 7
+
+
+def _day_of_year(days: I64) -> I64:
+    year = civil(days)[0]
+    return days - days_of(year, np.ones_like(year)) + 1
+
+
+_DATE_FIELDS: dict[str, Callable[[I64], I64]] = {
+    "year": lambda days: civil(days)[0],
+    "quarter": lambda days: (civil(days)[1] + 2) // 3,
+    "month": lambda days: civil(days)[1],
+    "day": lambda days: civil(days)[2],
+    "dow": lambda days: (days + 4) % 7,
+    "isodow": lambda days: (days + 3) % 7 + 1,
+    "doy": _day_of_year,
+    # An ISO week belongs to the year of its Thursday.
+    "week": lambda days: (_day_of_year(_monday(days) + 3) + 6) // 7,
+    "isoyear": lambda days: civil(_monday(days) + 3)[0],
+}
+
+
 def extract(part: str, kind: DataType, data: Array) -> I64:
     """Give a part of a date or timestamp; the day of the week counts from Sunday = 0."""
-    if part in ("year", "month", "day"):
-        return civil(_days(kind, data))[("year", "month", "day").index(part)]
-    if part == "dow":
-        return (_days(kind, data) + 4) % 7
+    if part in _DATE_FIELDS:
+        return _DATE_FIELDS[part](_days(kind, data))
+    if part == "epoch":
+        return _days(kind, data) * DAY_US + _time_of_day(kind, data)
     seconds: I64 = data.astype(np.int64, copy=False) % DAY_US // 1_000_000
     if part == "hour":
         return seconds // 3_600
@@ -98,6 +128,27 @@ def add_days(dates: Array, days: Array) -> Raised:
     moved = dates.astype(np.int64) + np.clip(days.astype(np.int64), -limit, limit)
     outside = (moved < DATE_MIN) | (moved > DATE_MAX)
     return np.where(outside, 0, moved).astype(np.int32), raised(outside, Cause.OUT_OF_RANGE)
+
+
+def _time_of_day(kind: DataType, data: Array) -> I64:
+    return data.astype(np.int64, copy=False) % DAY_US if kind.is_timestamp else np.zeros(1, np.int64)
+
+
+def add_months(kind: DataType, data: Array, months: Array) -> Raised:
+    """Add calendar months; a day that the target month lacks becomes its last day."""
+    year, month, day = civil(_days(kind, data))
+    target = year * 12 + month - 1 + np.clip(months.astype(np.int64), -120_000, 120_000)
+    first, following = (days_of(each // 12, each % 12 + 1) for each in (target, target + 1))
+    days = np.minimum(first + day, following) - 1
+    moved = days * DAY_US + _time_of_day(kind, data) if kind.is_timestamp else days.astype(np.int32)
+    return moved, raised((days < DATE_MIN) | (days > DATE_MAX), Cause.OUT_OF_RANGE)
+
+
+def add_micros(timestamps: Array, micros: Array) -> Raised:
+    """Add microseconds to timestamps."""
+    moved, overflow = add(timestamps, micros, False)
+    outside = (moved < TIMESTAMP_MIN) | (moved > TIMESTAMP_MAX)
+    return moved, raised(outside if overflow is None else outside | (overflow != 0), Cause.OUT_OF_RANGE)
 
 
 def days_between(later: Array, earlier: Array) -> Array:

@@ -222,6 +222,7 @@ def _accesses(conjuncts: tuple[Term, ...]) -> list[tuple[Access, frozenset[int]]
         for place, term in enumerate(conjuncts)
         if isinstance(term, Apply)
         and term.op == "like"
+        and len(term.args) == 2  # The prefix search does not interpret escapes.
         and isinstance(term.args[0], ColumnRef)
         and isinstance(term.args[1], Parameter)
     )

@@ -15,15 +15,16 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine import decimals, moments, texts
-from crescando.engine.arithmetic import BINARY, UNARY, round_half_away
+from crescando.engine import decimals, moments, strings, texts
+from crescando.engine.arithmetic import BINARY, UNARY, round_half_away, square_root, subtract, truncate
 from crescando.engine.conversion import convert
 from crescando.engine.dictionary import Pool, unify_equality, unify_order
 from crescando.engine.evaluator import ROWS_MIN
 from crescando.engine.frame import Frame
-from crescando.engine.functions import Cause
+from crescando.engine.functions import EXTRACT_FIELDS, TRUNC_UNITS, Cause
 from crescando.engine.keys import Mask, equal_to, less_than
 from crescando.engine.membership import is_member
+from crescando.engine.power import power
 from crescando.engine.statement import PHYSICAL, Apply, ColumnRef, Parameter, Term
 from crescando.engine.values import (
     Errors,
@@ -110,7 +111,14 @@ def _compare(term: Apply, values: list[Value]) -> Value:
     return _result(BOOL, values, compare(term.op, values[0], values[1]))
 
 
+def _string_function(term: Apply, values: list[Value]) -> Value:
+    found = strings.map_distinct(strings.FUNCTIONS[term.op], values, term.type)
+    return _result(term.type, values, found.data, found.error, found.pool)
+
+
 def _like(term: Apply, values: list[Value]) -> Value:
+    if len(values) == 3:
+        return _string_function(term, values)
     text, pattern = values
     return _result(BOOL, values, texts.like(text.strings(), text.data, pattern.strings(), pattern.data))
 
@@ -212,8 +220,8 @@ def _binary(term: Apply, values: list[Value]) -> Value:
 
 
 def _unary(term: Apply, values: list[Value]) -> Value:
-    if term.op == "floor" and values[0].type.is_decimal:
-        data, error = decimals.floor(values[0])
+    if term.op in ("floor", "ceil") and values[0].type.is_decimal:
+        data, error = (decimals.floor if term.op == "floor" else decimals.ceil)(values[0])
     else:
         data, error = UNARY[term.op](values[0].data)
     return _result(term.type, values, data, error)
@@ -222,9 +230,17 @@ def _unary(term: Apply, values: list[Value]) -> Value:
 def _round(term: Apply, values: list[Value]) -> Value:
     digits = values[1].data if len(values) == 2 else None
     if values[0].type.is_decimal:
-        data, error = decimals.round_half_away(values[0], digits)
+        data, error = (decimals.round_half_away if term.op == "round" else decimals.truncate)(
+            values[0], digits
+        )
     else:
-        data, error = round_half_away(values[0].data, digits)
+        data, error = (round_half_away if term.op == "round" else truncate)(values[0].data, digits)
+    return _result(term.type, values, data, error)
+
+
+def _real_function(term: Apply, values: list[Value]) -> Value:
+    reals = [convert(value, DataType.FLOAT64).data for value in values]
+    data, error = square_root(*reals) if term.op == "sqrt" else power(*reals)
     return _result(term.type, values, data, error)
 
 
@@ -257,6 +273,18 @@ def _date_add(term: Apply, values: list[Value]) -> Value:
 
 def _date_diff(term: Apply, values: list[Value]) -> Value:
     return _result(term.type, values, moments.days_between(values[0].data, values[1].data))
+
+
+def _add_months(term: Apply, values: list[Value]) -> Value:
+    return _result(term.type, values, *moments.add_months(term.type, values[0].data, values[1].data))
+
+
+def _add_micros(term: Apply, values: list[Value]) -> Value:
+    return _result(term.type, values, *moments.add_micros(values[0].data, values[1].data))
+
+
+def _micros_between(term: Apply, values: list[Value]) -> Value:
+    return _result(term.type, values, *subtract(values[0].data, values[1].data, False))
 
 
 def _calendar(term: Apply, values: list[Value]) -> Value:
@@ -297,6 +325,28 @@ def _coalesce(term: Apply, frame: Frame) -> Value:
     found = chosen.value()
     # A number may be known, and too large for the type that all of them share.
     found.error = first_cause(error, found.error)
+    return found
+
+
+def _extreme(term: Apply, frame: Frame) -> Value:
+    """Evaluate GREATEST or LEAST, which ignore NULL arguments."""
+    op = ">" if term.op == "greatest" else "<"
+    chosen = _Chosen(term.type)
+    before: Errors | None = None
+    error: Errors | None = None
+    for place, argument in enumerate(term.args):
+        value = evaluate(argument, frame).spread(frame.n_rows)
+        before = first_cause(before, value.error)
+        value = convert(value, term.type)
+        error = first_cause(error, value.error)
+        better = value.known()
+        if place:
+            best = chosen.value()
+            better = better & (~best.known() | compare(op, value, best))
+        chosen.take(better, value)
+    found = chosen.value()
+    # As for other operators, an argument's error precedes that of a conversion.
+    found.error = error if before is None or error is None else np.where(before != 0, before, error)
     return found
 
 
@@ -347,7 +397,7 @@ class _Chosen:
         self._error: Errors = np.zeros(1, np.uint8)
 
     def take(self, mask: Mask, value: Value) -> None:
-        """Take a value for some rows, none of which has one yet."""
+        """Take a value for some rows, replacing what they have."""
         value = self._in_one_pool(value) if self._kind.is_textual else convert(value, self._kind)
         self._data = np.where(mask, value.data, self._data)
         self._valid = np.where(mask, True if value.valid is None else value.valid, self._valid)
@@ -379,6 +429,8 @@ _SPECIAL: dict[str, Callable[[Apply, Frame], Value]] = {
     "in": _in,
     "case": _case,
     "coalesce": _coalesce,
+    "greatest": _extreme,
+    "least": _extreme,
 }
 
 _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
@@ -387,32 +439,24 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     **dict.fromkeys(UNARY, _unary),
     **dict.fromkeys(("is_true", "is_false", "is_unknown"), _is_truth),
     **dict.fromkeys(("lower", "upper"), _map_text),
-    **dict.fromkeys(
-        (
-            "trunc_year",
-            "trunc_month",
-            "trunc_day",
-            "trunc_hour",
-            "trunc_minute",
-            "extract_year",
-            "extract_month",
-            "extract_day",
-            "extract_dow",
-            "extract_hour",
-            "extract_minute",
-            "extract_second",
-        ),
-        _calendar,
-    ),
+    **{f"trunc_{unit}": _calendar for unit in TRUNC_UNITS},
+    **{f"extract_{field}": _calendar for field in EXTRACT_FIELDS},
+    **dict.fromkeys(strings.FUNCTIONS, _string_function),
     "like": _like,
     "is_null": _is_null,
     "not": _not,
     "round": _round,
+    "trunc": _round,
+    "sqrt": _real_function,
+    "power": _real_function,
     "concat": _concat,
     "length": _length,
     "substr": _substr,
     "date_add": _date_add,
     "date_diff": _date_diff,
+    "add_months": _add_months,
+    "add_micros": _add_micros,
+    "micros_between": _micros_between,
     "cast": _cast,
     "nullif": _nullif,
 }

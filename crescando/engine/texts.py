@@ -1,8 +1,7 @@
 """Functions of strings, computed once per distinct text and never once per row.
 
-Rules of the file: code points everywhere; LIKE is case-sensitive, takes any
-pattern (``%`` any run, ``_`` one code point, nothing is an escape) and never
-backtracks, so that no pattern is slow; conversions from text are strict.
+Rules of the file: code points everywhere; LIKE has no default escape character
+and never backtracks, so that no pattern is slow; conversions from text are strict.
 """
 
 from __future__ import annotations
@@ -108,18 +107,41 @@ def substrings(
     return target, target.intern(texts), error if error.any() else None
 
 
-def like_matcher(pattern: str) -> Callable[[str], bool]:
+def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -> Callable[[str], bool]:
     """Compile a LIKE pattern to a matcher whose time is bounded by length times pattern.
 
     The pieces between ``%`` are found left to right, each at its first place;
     that is right because each takes the least it can.
+
+    Raises
+    ------
+    ValueError
+        If `escape` is longer than one character, or the pattern ends with it.
     """
-    pieces = pattern.split("%")
+    if len(escape) > 1:
+        raise ValueError("the escape string must be empty or one character")
+    pieces: list[list[str]] = [[]]
+    characters = iter(pattern)
+    for character in characters:
+        if character == escape:
+            literal = next(characters, None)
+            if literal is None:
+                raise ValueError("the pattern ends with the escape character")
+            pieces[-1].append(re.escape(literal))
+        elif character == "%":
+            pieces.append([])
+        else:
+            pieces[-1].append("." if character == "_" else re.escape(character))
+
+    def compiled(piece: list[str]) -> re.Pattern[str]:
+        # A piece has a fixed length, so that a search is linear in the string.
+        return re.compile("".join(piece), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
+
     if len(pieces) == 1:
-        whole = _piece(pattern)
+        whole = compiled(pieces[0])
         return lambda text: whole.fullmatch(text) is not None
-    first, last = _piece(pieces[0]), _piece(pieces[-1])
-    middle = [_piece(piece) for piece in pieces[1:-1] if piece]
+    first, last = compiled(pieces[0]), compiled(pieces[-1])
+    middle = [compiled(piece) for piece in pieces[1:-1] if piece]
     n_first, n_last = len(pieces[0]), len(pieces[-1])
 
     def matches(text: str) -> bool:
@@ -135,11 +157,6 @@ def like_matcher(pattern: str) -> Callable[[str], bool]:
         return True
 
     return matches
-
-
-def _piece(text: str) -> re.Pattern[str]:
-    """Compile a piece without ``%``: fixed length, so that a search is linear in the text."""
-    return re.compile("".join("." if c == "_" else re.escape(c) for c in text), re.DOTALL)
 
 
 def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDArray[np.bool_]:

@@ -17,7 +17,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.base import Piece
 from crescando.engine.constants import is_single
-from crescando.engine.functions import CAST, OPERATORS, aggregate_type, is_assignable, result_type
+from crescando.engine.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.loads import Begin, LoadWrite
 from crescando.engine.statement import (
@@ -300,7 +300,6 @@ class _Walk:
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
         self.n_nodes = 0
-        self.projecting = False
 
     def shape(self, shape: Shape) -> None:
         self._fields(shape)
@@ -317,7 +316,6 @@ class _Walk:
                 raise TypeMismatchError(
                     f"column {column.name!r} is {column.type.value} and cannot take {kind.value}; use cast"
                 )
-        self.projecting = True
         for projection in shape.projections:
             self.term(projection.term)
         for key in shape.group_by:
@@ -423,10 +421,4 @@ class _Walk:
         found = result_type(term.op, kinds, term.type if term.op == CAST else None)
         if found is not term.type:
             raise TypeMismatchError(f"{term.op!r} gives {found.value}, not {term.type.value}")
-        if term.op == "like" and not isinstance(term.args[1], Parameter):
-            raise PredicateError("LIKE takes a constant pattern")
-        if term.op != CAST and OPERATORS[term.op].projection_only and not self.projecting:
-            raise PredicateError(f"{term.op!r} may stand only in the output of a read")
-        if term.op == "round" and len(term.args) == 2 and not isinstance(term.args[1], Parameter):
-            raise PredicateError("round takes a constant number of digits")
         return found

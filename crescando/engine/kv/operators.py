@@ -10,18 +10,21 @@ from __future__ import annotations
 
 import math
 import operator
+from calendar import monthrange
 from collections.abc import Callable
 from datetime import UTC, date, datetime, timedelta
 from decimal import ROUND_HALF_UP, Context, Decimal
 from fractions import Fraction
-from functools import lru_cache
+from functools import cmp_to_key, partial
 from typing import Any
 
 import numpy as np
 
+from crescando.engine import strings
 from crescando.engine.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
+from crescando.engine.power import power
 from crescando.engine.statement import Apply
-from crescando.engine.texts import format_value, like_matcher, parse_text
+from crescando.engine.texts import format_value, parse_text
 from crescando.schema import DataType
 
 Rule = Callable[..., Any]
@@ -153,6 +156,17 @@ def rule_of(term: Apply) -> Rule:
         return _decimal_rounding(term.type) if term.type.is_decimal else _rounding(term.type)
     if op == "floor" and kinds[0].is_decimal:
         return lambda value: value // 10 ** kinds[0].scale
+    if op == "ceil" and kinds[0].is_decimal:
+        return lambda value: math.ceil(number(value, kinds[0]))
+    if op == "trunc":
+        return partial(_toward_zero, term.type)
+    if op in ("sqrt", "power"):
+        real: Rule = _square_root if op == "sqrt" else _power
+        return lambda *values: real(*map(float, map(number, values, kinds)))
+    if op in ("greatest", "least"):
+        return _extreme(max if op == "greatest" else min, kinds, term.type)
+    if op == "add_months":
+        return partial(_add_months, term.type)
     if op == "coalesce":
         return _coalesce(kinds, term.type)
     if op == "nullif":
@@ -282,6 +296,43 @@ def _floor(value: int | float) -> Any:
     return float(math.floor(value)) if isinstance(value, float) and math.isfinite(value) else value
 
 
+def _ceil(value: int | float) -> Any:
+    is_real = isinstance(value, float) and math.isfinite(value)
+    return math.copysign(math.ceil(value), value) if is_real else value
+
+
+def _sign(value: int | float) -> Any:
+    return value if is_nan(value) else type(value)((value > 0) - (value < 0))
+
+
+def _toward_zero(kind: DataType, value: int | float, digits: int = 0) -> Any:
+    if not math.isfinite(value):
+        return value
+    step = Fraction(10) ** (kind.scale - max(-_DIGITS_MAX, min(_DIGITS_MAX, digits)))
+    # A float counts with the digits that it prints with, so that 0.29 stays 0.29.
+    result = math.trunc(Fraction(repr(value)) / step) * step
+    return math.copysign(result, value) if kind.is_float else int(result)
+
+
+def _square_root(value: float) -> Any:
+    return Cause.INVALID_ARGUMENT if value < 0 else math.sqrt(value)
+
+
+def _power(base: float, exponent: float) -> Any:
+    data, error = power(np.array([base]), np.array([exponent]))
+    return float(data[0]) if error is None else Cause(int(error[0]))
+
+
+def _extreme(choose: Rule, kinds: list[DataType], target: DataType) -> Rule:
+    def extreme(*values: Any) -> Any:
+        pairs = zip(values, kinds, strict=True)
+        known = [widen(value, kind, target) for value, kind in pairs if value is not None]
+        causes = [value for value in known if type(value) is Cause]
+        return min(causes) if causes else choose(known, key=cmp_to_key(order), default=None)
+
+    return extreme
+
+
 def _rounding(kind: DataType) -> Rule:
     """Round half away from zero by the exact binary value."""
     context = Context(prec=3 * _DIGITS_MAX, rounding=ROUND_HALF_UP)
@@ -294,7 +345,7 @@ def _rounding(kind: DataType) -> Rule:
             return value
         result = Decimal(value).quantize(Decimal(1).scaleb(-digits), context=context)
         if kind.is_float:
-            return float(result)
+            return Cause.OVERFLOW if math.isinf(float(result)) else float(result)
         return int(result) if fits(int(result), kind) else Cause.OVERFLOW
 
     return rounded
@@ -329,11 +380,22 @@ def _substr(text: str, start: int, count: int | None = None) -> Any:
     return text[max(start, 1) - 1 : max(start + count - 1, 0)]
 
 
-_matcher = lru_cache(maxsize=64)(like_matcher)
-
-
 def _date_add(day: int, days: int) -> Any:
     return day + days if in_calendar(day + days, DataType.DATE) else Cause.OUT_OF_RANGE
+
+
+def _add_months(kind: DataType, value: int, months: int) -> Any:
+    day = _calendar_day(value, kind)
+    year, month = divmod(day.year * 12 + day.month - 1 + months, 12)
+    if not date.min.year <= year <= date.max.year:
+        return Cause.OUT_OF_RANGE
+    moved = date(year, month + 1, min(day.day, monthrange(year, month + 1)[1]))
+    days = moved.toordinal() - _EPOCH.toordinal()
+    return days if kind is DataType.DATE else days * DAY_US + value % DAY_US
+
+
+def _add_micros(value: int, micros: int) -> Any:
+    return value + micros if in_calendar(value + micros, DataType.TIMESTAMP) else Cause.OUT_OF_RANGE
 
 
 _PLAIN: dict[str, Rule] = {
@@ -343,7 +405,9 @@ _PLAIN: dict[str, Rule] = {
     "is_true": lambda value: value is True,
     "is_false": lambda value: value is False,
     "floor": _floor,
-    "like": lambda text, pattern: _matcher(pattern)(text),
+    "ceil": _ceil,
+    "sign": _sign,
+    **strings.FUNCTIONS,
     "concat": _concat,
     "lower": str.lower,
     "upper": str.upper,
@@ -351,6 +415,8 @@ _PLAIN: dict[str, Rule] = {
     "substr": _substr,
     "date_add": _date_add,
     "date_diff": operator.sub,
+    "add_micros": _add_micros,
+    "micros_between": _BINARY["-"],
 }
 
 
@@ -364,27 +430,47 @@ def _calendar_day(value: int, kind: DataType) -> date:
     return date.fromordinal(_day(value, kind) + _EPOCH.toordinal())
 
 
+_DATE_FIELDS: dict[str, Callable[[date], int]] = {
+    "year": lambda day: day.year,
+    "quarter": lambda day: (day.month + 2) // 3,
+    "month": lambda day: day.month,
+    "week": lambda day: day.isocalendar().week,
+    "day": lambda day: day.day,
+    "dow": lambda day: day.isoweekday() % 7,
+    "isodow": date.isoweekday,
+    "doy": lambda day: day.timetuple().tm_yday,
+    "isoyear": lambda day: day.isocalendar().year,
+}
+
+_FIRST_DAY: dict[str, Callable[[date], date]] = {
+    "year": lambda day: day.replace(month=1, day=1),
+    "quarter": lambda day: day.replace(month=day.month - (day.month - 1) % 3, day=1),
+    "month": lambda day: day.replace(day=1),
+    "week": lambda day: day - timedelta(days=day.weekday()),
+}
+
+
 def _extract(part: str, kind: DataType) -> Rule:
-    if part == "dow":
-        return lambda value: _calendar_day(value, kind).isoweekday() % 7
-    if part in ("year", "month", "day"):
-        return lambda value: getattr(_calendar_day(value, kind), part)
+    if part in _DATE_FIELDS:
+        return lambda value: _DATE_FIELDS[part](_calendar_day(value, kind))
+    if part == "epoch":
+        return lambda value: _day(value, kind) * DAY_US + (value % DAY_US if kind.is_timestamp else 0)
     unit, base = {"hour": (3_600, 24), "minute": (60, 60), "second": (1, 60)}[part]
     return lambda value: value // 1_000_000 // unit % base
 
 
 def _truncate(unit: str, kind: DataType) -> Rule:
-    if unit in ("year", "month"):
+    if unit in _FIRST_DAY:
 
         def to_first(value: int) -> int:
-            day = _calendar_day(value, kind)
-            first = day.replace(day=1) if unit == "month" else day.replace(month=1, day=1)
+            first = _FIRST_DAY[unit](_calendar_day(value, kind))
             days = first.toordinal() - _EPOCH.toordinal()
             return days if kind is DataType.DATE else days * DAY_US
 
         return to_first
-    spans = {"day": timedelta(days=1), "hour": timedelta(hours=1), "minute": timedelta(minutes=1)}
-    step = spans[unit] // timedelta(microseconds=1)
+    if kind is DataType.DATE:
+        return lambda value: _day(value, kind)
+    step = {"day": 86_400, "hour": 3_600, "minute": 60, "second": 1}[unit] * 1_000_000
     return lambda value: value - value % step
 
 

@@ -21,7 +21,9 @@ from crescando.schema import DataType
 Compiled = Callable[[Sequence[Any]], Any]
 """Gives a term's value on one row, whose values lie in the schema's order."""
 
-SEES_NULL = frozenset({"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif"})
+SEES_NULL = frozenset(
+    {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least"}
+)
 """Operators whose result need not be NULL where an argument is."""
 
 
