@@ -8,6 +8,7 @@ of them touches data. What a partition function *does* lives in
 
 from __future__ import annotations
 
+import re
 from enum import Enum
 
 import msgspec
@@ -22,6 +23,9 @@ PARTITION_VERSION = 1
 
 DIGITS_MAX = 18
 """The most digits of a decimal: every one of them, with its sign, fits int64."""
+
+_COLUMN_NAME = re.compile(r"[^\x00\ud800-\udfff]+")
+"""Arrow's C interface ends a name at NUL, and a lone surrogate has no UTF-8 form."""
 
 
 class DataType(Enum):
@@ -247,8 +251,10 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             raise SpecError(f"table {self.name!r} has {len(self.columns)} columns; at most {COLUMNS_MAX}")
         known: set[str] = set()
         for name in self.column_names:
-            if not name.isidentifier():
-                raise SpecError(f"column name {name!r} is not an identifier")
+            if not isinstance(name, str) or not _COLUMN_NAME.fullmatch(name):
+                raise SpecError(
+                    f"column name {name!r} is not a non-empty Unicode string without NUL; rename it"
+                )
             if name in known:
                 raise SpecError(f"column {name!r} is declared twice")
             known.add(name)

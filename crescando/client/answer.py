@@ -2,12 +2,14 @@
 
 Rules of the file: an answer is immutable and complete; converting it never
 talks to the store. NULL is None in rows, a masked entry in NumPy, NA in pandas
-and null in Arrow; NaN stays NaN in all of them. Timestamps come back in UTC.
+and null in Arrow; NaN stays NaN in all of them. A ``timestamp`` comes back in UTC,
+a ``timestamp_ntz`` without a zone.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from html import escape
 from typing import Any
 
 import msgspec
@@ -26,6 +28,9 @@ ROWS_SHOWN = 10
 
 WIDTH_SHOWN = 24
 """Characters of one value that `repr` shows."""
+
+HTML_COLUMNS, HTML_WIDTH = 40, 80
+"""Columns, and characters of one name or value, that a notebook shows."""
 
 
 class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
@@ -84,7 +89,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return python_values(self._columns[self.names.index(name)])
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """Give the rows as tuples of None, bool, int, float, Decimal, str, date and datetime (UTC)."""
+        """Give the rows as tuples of None, bool, int, float, Decimal, str, date and datetime."""
         piece = self._piece
         return piece.block.rows(piece.start, piece.stop)
 
@@ -114,28 +119,34 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         ones (``Int64``, ``boolean``, ``Float64``, …), so that NULL and NaN stay
         apart. Texts are ``str``, before pandas 3 objects. Decimals and dates are
         objects (`decimal.Decimal`, `datetime.date`), timestamps
-        ``datetime64[us, UTC]``.
+        ``datetime64[us, UTC]``, or ``datetime64[us]`` for ``timestamp_ntz``.
 
         Raises
         ------
         ModuleNotFoundError
-            If pandas is not installed (extra ``crescando[pandas]``).
+            If pandas is not installed.
         """
         from crescando.client.frames import frame
 
         return frame(self.names, self._columns)
 
     def to_arrow(self) -> Any:
-        """Give a pyarrow Table.
-
-        Raises
-        ------
-        TypeMismatchError
-            If pyarrow is not installed (extra ``crescando[arrow]``).
-        """
+        """Return a pyarrow Table."""
         from crescando.client.arrow import arrow_table
 
         return arrow_table(self.names, self._columns)
+
+    def to_polars(self) -> Any:
+        """Return a Polars DataFrame with the types of `to_arrow`.
+
+        Raises
+        ------
+        ModuleNotFoundError
+            If Polars is not installed.
+        """
+        import polars as pl
+
+        return pl.from_arrow(self.to_arrow())
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.to_arrow().__arrow_c_stream__(requested_schema)
@@ -149,13 +160,36 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             for line in lines
         )
         more = f"\n… {len(self) - ROWS_SHOWN} more" if len(self) > ROWS_SHOWN else ""
+        return f"{table}{more}\n[{self._summary()}]"
+
+    def _repr_html_(self) -> str:
+        columns = [python_values(column.slice(0, ROWS_SHOWN)) for column in self._columns[:HTML_COLUMNS]]
+        head = _html_row("th", self.names[:HTML_COLUMNS])
+        body = "".join(_html_row("td", row) for row in zip(*columns, strict=True))
+        summary = self._summary()
+        if len(self) > ROWS_SHOWN:
+            summary += f"; {len(self) - ROWS_SHOWN} rows not shown"
+        if len(self.names) > HTML_COLUMNS:
+            summary += f"; {len(self.names) - HTML_COLUMNS} columns not shown"
+        # The classes keep notebooks from typesetting values with dollar signs as formulas.
+        return (
+            f'<table class="tex2jax_ignore mathjax_ignore"><thead>{head}</thead><tbody>{body}</tbody></table>'
+            f"<p>{summary}</p>"
+        )
+
+    def _summary(self) -> str:
         upto = f" to {self.latest}" if self.latest != self.position else ""
-        return f"{table}{more}\n[{len(self)} rows at position {self.position}{upto}]"
+        return f"{len(self)} rows at position {self.position}{upto}"
 
 
-def _shown(value: object) -> str:
+def _html_row(tag: str, values: Sequence[object]) -> str:
+    cells = ("<i>NULL</i>" if value is None else escape(_shown(value, HTML_WIDTH)) for value in values)
+    return "<tr>" + "".join(f"<{tag}>{cell}</{tag}>" for cell in cells) + "</tr>"
+
+
+def _shown(value: object, width: int = WIDTH_SHOWN) -> str:
     text = "NULL" if value is None else str(value)
-    return text if len(text) <= WIDTH_SHOWN else text[: WIDTH_SHOWN - 1] + "…"
+    return text if len(text) <= width else text[: width - 1] + "…"
 
 
 def _numpy(column: Column) -> NDArray[Any]:
@@ -166,7 +200,7 @@ def _numpy(column: Column) -> NDArray[Any]:
         values = np.array(python_values(column), object)
     elif column.type is DataType.DATE:
         values = column.values.astype("datetime64[D]")
-    elif column.type is DataType.TIMESTAMP:
+    elif column.type.is_timestamp:
         values = column.values.astype("datetime64[us]")
     else:
         values = column.values.copy()

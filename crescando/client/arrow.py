@@ -1,22 +1,19 @@
 """Arrow in and out: columns from Arrow arrays, and tables from columns.
 
-Rules of the file: pyarrow is imported inside functions only, since it is an
-extra; its absence is told by name. Nulls are NULL and NaN is NaN; a timestamp
-without a zone is naive and refused.
+pyarrow is imported inside functions, because it is slow to load. Arrow's null is NULL and NaN is NaN.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from typing import Any
 
 import numpy as np
 
-from crescando.client.columns import Mask, checked, column_from_array, lie_within
+from crescando.client.columns import Mask, checked, column_from_array, column_from_list, null_column
 from crescando.client.decimals import arrow_decimals, units_from_arrow
 from crescando.engine import kernels
-from crescando.engine.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.engine.heap import NO_TEXTS, Texts
+from crescando.engine.heap import Texts, narrowed
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.statement import Column
 from crescando.errors import TypeMismatchError
@@ -29,130 +26,83 @@ _ARROW_BYTES = 1 << 31
 """Arrow's plain strings have 32-bit offsets."""
 
 
-def pyarrow() -> Any:
-    """Give the package.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the extra, if it is not installed.
-    """
-    try:
-        import pyarrow as package
-        import pyarrow.compute
-    except ImportError as error:
-        raise TypeMismatchError(
-            "Arrow data needs the extra 'arrow': pip install 'crescando[arrow]'"
-        ) from error
-    return package
-
-
-def arrow_columns(rows: Any) -> Mapping[str, object]:
-    """Give the columns of an Arrow table, batch or stream by name."""
-    table = pyarrow().table(rows)
-    names = table.column_names
-    for name in names:
-        if names.count(name) > 1:
-            raise TypeMismatchError(f"the table has two columns {name!r}")
-    return {name: table.column(name) for name in names}
-
-
 def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = False) -> Column:
-    """Give an Arrow array or chunked array as a column.
+    """Copy an Arrow array, as `normalise_column` returns it, into a column.
 
     Raises
     ------
     TypeMismatchError
-        Naming column, row and mend.
+        Naming the column, the row and the fix.
     """
-    pa = pyarrow()
-    if isinstance(array, pa.ChunkedArray):
-        # Combining copies, even one chunk alone.
-        array = array.chunk(0) if array.num_chunks == 1 else array.combine_chunks()
-        if isinstance(array, pa.ChunkedArray):  # Too long for one array of 32-bit offsets.
-            binary = pa.types.is_binary(array.type)
-            wide = pa.large_binary() if binary else pa.large_string()
-            array = pa.concat_arrays([chunk.cast(wide) for chunk in array.chunks])
-    kind, types = array.type, pa.types
-    if types.is_dictionary(kind):
-        array = array.dictionary_decode()
-        kind = array.type
-    if types.is_null(kind):
-        return column_from_array(np.full(len(array), None, object), definition)
-    valid = None
-    if array.null_count:
-        valid = np.asarray(array.is_valid().to_numpy(zero_copy_only=False), np.bool_)
-    if types.is_string(kind) or types.is_large_string(kind) or types.is_string_view(kind):
-        return _from_texts(pa, array, definition, valid, False)
-    if types.is_binary(kind) or types.is_large_binary(kind) or types.is_fixed_size_binary(kind):
-        return _from_texts(pa, array, definition, valid, True)
+    import pyarrow as pa
+
+    kind, types, target = array.type, pa.types, definition.type
+    if nan_is_null and types.is_floating(kind):
+        array = pa.array(array.to_numpy(zero_copy_only=False), from_pandas=True)
+    if array.null_count == len(array):
+        return null_column(definition, len(array))
+    valid = array.is_valid().to_numpy(zero_copy_only=False) if array.null_count else None
+    if target.is_textual and kind == (pa.large_binary() if target is DataType.BYTES else pa.large_string()):
+        return checked(_from_texts(array, definition, valid), definition)
+    if types.is_large_string(kind):
+        texts = _from_texts(array, ColumnDef(definition.name, DataType.STRING), valid)
+        return column_from_list(texts.to_list(), definition)
+    if types.is_decimal(kind) and target.is_decimal:
+        units = units_from_arrow(pa, array, definition, valid)
+        if units is not None:
+            return checked(Column(target, units, valid), definition)
     if types.is_decimal(kind):
-        if not definition.type.is_decimal:
-            return column_from_array(np.array(array.to_pylist(), object), definition)
-        return checked(
-            Column(definition.type, units_from_arrow(pa, array, definition, valid), valid), definition
-        )
+        return column_from_list(array.to_pylist(), definition)
     if types.is_boolean(kind) or types.is_integer(kind) or types.is_floating(kind):
-        if array.null_count:
-            array = array.fill_null(pa.scalar(False if types.is_boolean(kind) else 0).cast(kind))
-        values = array.to_numpy(zero_copy_only=False)
-        return column_from_array(values, definition, valid=valid, nan_is_null=nan_is_null)
-    if types.is_date(kind):
-        days = array.cast(pa.date32()).cast(pa.int32()).fill_null(0).to_numpy(zero_copy_only=False)
-        _only(definition, DataType.DATE)
-        if lie_within(days, DATE_MIN, DATE_MAX):
-            return checked(Column(DataType.DATE, days.copy(), valid), definition)
-        return column_from_array(days.astype("datetime64[D]"), definition, valid=valid)
-    if types.is_timestamp(kind):
-        if kind.tz is None:
-            raise TypeMismatchError(
-                f"column {definition.name!r}: {kind} has no zone and is naive; "
-                f"cast it to pa.timestamp({kind.unit!r}, tz='UTC')"
-            )
-        ticks = array.cast(pa.int64()).fill_null(0).to_numpy(zero_copy_only=False)
-        _only(definition, DataType.TIMESTAMP)
-        if kind.unit == "us" and lie_within(ticks, TIMESTAMP_MIN, TIMESTAMP_MAX):
-            return checked(Column(DataType.TIMESTAMP, ticks.copy(), valid), definition)
-        return column_from_array(ticks.astype(f"datetime64[{kind.unit}]"), definition, valid=valid)
-    raise TypeMismatchError(
-        f"column {definition.name!r} is {definition.type.value} and cannot take Arrow's {kind}"
+        return column_from_array(_filled(pa, array), definition, valid=valid, takes_whole_floats=True)
+    if types.is_date(kind) or types.is_timestamp(kind):
+        return _from_temporal(pa, array, definition, valid)
+    raise _mismatch(definition, kind, "cast it")
+
+
+def _filled(pa: Any, array: Any) -> Any:
+    """Return a primitive array as a NumPy array with 0 for NULL."""
+    if array.null_count:
+        array = array.fill_null(pa.scalar(0).cast(array.type))
+    return array.to_numpy(zero_copy_only=False)
+
+
+def _mismatch(definition: ColumnDef, kind: object, fix: str) -> TypeMismatchError:
+    return TypeMismatchError(
+        f"column {definition.name!r} is {definition.type.value} and cannot take {kind}; {fix}"
     )
 
 
-def _only(definition: ColumnDef, kind: DataType) -> None:
-    if definition.type is not kind:
-        raise TypeMismatchError(
-            f"column {definition.name!r} is {definition.type.value} and cannot take {kind.value}"
-        )
+def _from_temporal(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
+    kind, target = array.type, definition.type
+    has_zone = getattr(kind, "tz", None) is not None
+    if target is DataType.TIMESTAMP and not has_zone:
+        raise _mismatch(definition, f"naive {kind}", "give it a zone, in pandas with .dt.tz_localize('UTC')")
+    if target is DataType.TIMESTAMP_NTZ and has_zone:
+        raise _mismatch(definition, kind, "remove the zone, in pandas with .dt.tz_localize(None)")
+    if target is DataType.DATE and has_zone:
+        raise _mismatch(definition, kind, "take the day, in pandas with .dt.date")
+    unit = "D" if pa.types.is_date32(kind) else getattr(kind, "unit", "ms")
+    ticks = _filled(pa, array.view(pa.int32() if unit == "D" else pa.int64())).astype(np.int64, copy=False)
+    # NumPy would read the smallest int64 as NaT; its successor is rejected like any value out of range.
+    moments = np.maximum(ticks, np.iinfo(np.int64).min + 1).view(f"datetime64[{unit}]")
+    return column_from_array(moments, definition, valid=valid)
 
 
-def _from_texts(pa: Any, array: Any, definition: ColumnDef, valid: Any, binary: bool) -> Column:
-    if binary and definition.type is not DataType.BYTES:
-        raise TypeMismatchError(
-            f"column {definition.name!r} is {definition.type.value} and cannot take Arrow's {array.type}"
-        )
-    if definition.type is not (DataType.BYTES if binary else DataType.STRING):
-        return column_from_array(np.array(array.to_pylist(), object), definition)
-    if valid is not None and not definition.nullable:
-        raise TypeMismatchError(
-            f"column {definition.name!r} is not nullable; row {int(valid.argmin())} has NULL"
-        )
-    plain = (pa.binary(), pa.large_binary()) if binary else (pa.string(), pa.large_string())
-    if array.type not in plain:
-        array = array.cast(plain[1])
-    texts = _texts_of(pa, array, definition.type is DataType.BYTES)
+def _from_texts(array: Any, definition: ColumnDef, valid: Mask | None) -> Column:
+    texts = _texts_of(array, definition.type is DataType.BYTES)
     mask = NO_MASK if valid is None else valid
-    if _is_mostly_distinct(texts, mask):
-        # Repeated texts are united where they are stored.
+    if not _is_mostly_distinct(texts, mask):
+        codes, firsts = kernels.active().codes.number_texts(texts.heap, texts.offsets, mask)
+        copied = texts.take(firsts)
+    elif valid is None:
+        # Storage deduplicates the few repeated strings.
         codes = np.arange(len(array), dtype=np.int32)
-        return Column(
-            definition.type,
-            codes if valid is None else np.where(valid, codes, 0),
-            valid,
-            _sound(texts, definition),
-        )
-    codes, firsts = kernels.active().codes.number_texts(texts.heap, texts.offsets, mask)
-    return Column(definition.type, codes, valid, _sound(texts.take(firsts), definition))
+        copied = Texts(texts.heap.copy(), texts.offsets, texts.binary)
+    else:
+        codes = np.where(valid, np.arange(len(array), dtype=np.int32), 0)
+        copied = texts.take(codes, valid)
+    return Column(definition.type, codes, valid, _sound(copied, definition))
 
 
 def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
@@ -170,17 +120,12 @@ def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
     return 4 * len(firsts) > 3 * n_present
 
 
-def _texts_of(pa: Any, array: Any, binary: bool) -> Texts:
-    """Give the values of a string or binary array, NULL as anything; the bytes are shared."""
-    if len(array) == 0:
-        return NO_TEXTS
-    is_wide = array.type in (pa.large_string(), pa.large_binary())
-    dtype = np.dtype(np.int64) if is_wide else np.dtype(np.uint32)
+def _texts_of(array: Any, binary: bool) -> Texts:
+    """Return the values of a large string or binary array; the bytes are shared, the offsets are not."""
     _, borders, data = array.buffers()
-    offsets = np.frombuffer(borders, dtype, len(array) + 1, array.offset * dtype.itemsize)
+    offsets = np.frombuffer(borders, np.int64, len(array) + 1, array.offset * 8)
     heap = np.zeros(0, np.uint8) if data is None else np.frombuffer(data, np.uint8)
-    first = int(offsets[0])
-    return Texts(heap[first : int(offsets[-1])], offsets - offsets[0] if first else offsets, binary)
+    return Texts(heap[int(offsets[0]) : int(offsets[-1])], narrowed(offsets - offsets[0]), binary)
 
 
 def _sound(texts: Texts, definition: ColumnDef) -> Texts:
@@ -210,14 +155,9 @@ _NATURAL = {
 
 
 def arrow_table(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    """Give columns as a pyarrow Table; strings are plain strings, timestamps in UTC.
+    """Return columns as a pyarrow Table; strings are not dictionary encoded."""
+    import pyarrow as pa
 
-    Raises
-    ------
-    TypeMismatchError
-        Naming the extra, if pyarrow is not installed.
-    """
-    pa = pyarrow()
     return pa.Table.from_arrays([_array(pa, column) for column in columns], names=list(names))
 
 
@@ -229,8 +169,9 @@ def _array(pa: Any, column: Column) -> Any:
         return arrow_decimals(pa, column)
     if column.type is DataType.DATE:
         return pa.array(column.values, pa.int32(), mask=mask).cast(pa.date32())
-    if column.type is DataType.TIMESTAMP:
-        return pa.array(column.values, pa.int64(), mask=mask).cast(pa.timestamp("us", tz="UTC"))
+    if column.type.is_timestamp:
+        zone = "UTC" if column.type is DataType.TIMESTAMP else None
+        return pa.array(column.values, pa.int64(), mask=mask).cast(pa.timestamp("us", tz=zone))
     return pa.array(column.values, getattr(pa, _NATURAL[column.type])(), mask=mask)
 
 

@@ -14,14 +14,14 @@ from itertools import pairwise
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.columns import take
+from crescando.client.columns import null_column, take
 from crescando.client.intake import Intake, take_in
 from crescando.client.loading import ROWS_MAX
 from crescando.engine.partition import ring_positions
 from crescando.engine.ranges import ranges_of_positions
-from crescando.engine.statement import PHYSICAL, Column, Kind, Shape, encode_parameters
+from crescando.engine.statement import Column, Kind, Shape, encode_parameters
 from crescando.errors import StatementError, TypeMismatchError
-from crescando.schema import ColumnDef, TableSchema
+from crescando.schema import TableSchema
 from crescando.types import Scope
 
 COLLECTED_ROWS = 8 * ROWS_MAX
@@ -70,7 +70,7 @@ class Chunks:
         self._waiting: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
 
-    def add(self, rows: object, borders: tuple[int, ...]) -> Iterator[Chunk]:
+    def add(self, rows: object, borders: tuple[int, ...], nan_is_null: bool | None = None) -> Iterator[Chunk]:
         """Take rows; gives the chunks that are to be staged now.
 
         Raises
@@ -78,7 +78,7 @@ class Chunks:
         UnknownColumnError, TypeMismatchError
             If the rows do not fit.
         """
-        taken = take_in(self.schema, rows, fills_missing=self._fills)
+        taken = take_in(self.schema, rows, fills_missing=self._fills, nan_is_null=nan_is_null)
         self._waiting.append(self._completed(taken))
         self._n_rows += taken.n_rows
         self._n_bytes += sum(column.values.nbytes + column.texts.n_bytes for column in taken.columns)
@@ -138,13 +138,9 @@ class Chunks:
                         f"column {definition.name!r} is one of the load's, and the rows do not give it; "
                         "begin the load with columns=[…] if it is to keep its values"
                     )
-                column = _nulls(definition, taken.n_rows)
+                column = null_column(definition, taken.n_rows)
             completed.append(column)
         return tuple(completed)
-
-
-def _nulls(definition: ColumnDef, n: int) -> Column:
-    return Column(definition.type, np.zeros(n, PHYSICAL[definition.type]), np.zeros(n, np.bool_))
 
 
 def _cut(

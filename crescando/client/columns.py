@@ -3,12 +3,13 @@
 Rules of the file: nothing is converted by guess. A value either has the
 column's type, or one of the few exact conversions of `crescando.client.constant`
 applies, or the error names column, row and mend. Invalid slots hold 0.
-NumPy's ``datetime64`` knows no zones; its instants are taken as UTC.
+NumPy's ``datetime64`` knows no zones; a ``timestamp`` column takes it as UTC.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
+from decimal import Decimal
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -39,6 +40,9 @@ _EXACT_TYPES: dict[DataType, type] = {
     DataType.BYTES: bytes,
 }
 
+_TEMPORAL = (DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
+
+_NO_YEAR = "is outside the years 1 to 9999"
 
 _REPEATED = 4
 """Dictionaries with a text for fewer than so many rows are put end to end and not united."""
@@ -77,34 +81,54 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
     if has_null:
         valid = np.fromiter((value is not None for value in stored), np.bool_, len(stored))
     if kind.is_textual:
-        return checked(text_column(kind, stored, valid), definition)
+        try:
+            column = text_column(kind, stored, valid)
+        except TypeMismatchError as error:
+            raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
+        return checked(column, definition)
     if has_null:
         stored = [0 if value is None else value for value in stored]
+    if exact is None and kind.is_timestamp:
+        # A UTC offset can move a valid datetime out of range.
+        for row, value in enumerate(stored):
+            if not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
+                raise TypeMismatchError(f"column {definition.name!r}, row {row}: {values[row]} {_NO_YEAR}")
     if kind.is_integer:
         return checked(Column(kind, _integers(stored, definition), valid), definition)
     return checked(Column(kind, np.array(stored, PHYSICAL[kind]), valid), definition)
 
 
-def _fitted(values: Sequence[object], definition: ColumnDef, nan_is_null: bool) -> list[Any]:
+def null_column(definition: ColumnDef, n: int) -> Column:
+    """Return a column of `n` NULLs; raises as `checked` does."""
+    values = np.zeros(n, PHYSICAL[definition.type])
+    return checked(Column(definition.type, values, np.zeros(n, np.bool_) if n else None), definition)
+
+
+def is_nan(value: object) -> bool:
+    """Return whether a value is a Python or NumPy float NaN."""
+    return isinstance(value, (float, np.floating)) and bool(value != value)
+
+
+def _fitted(
+    values: Sequence[object], definition: ColumnDef, nan_is_null: bool, first_row: int = 0
+) -> list[Any]:
     fitted: list[Any] = []
-    for row, value in enumerate(values):
-        if nan_is_null and isinstance(value, float) and value != value:
-            fitted.append(None)
-            continue
+    for row, value in enumerate(values, first_row):
         try:
-            fitted.append(fit(normalise(value), definition.type))
+            fitted.append(None if nan_is_null and is_nan(value) else fit(normalise(value), definition.type))
         except TypeMismatchError as error:
-            raise TypeMismatchError(f"column {definition.name!r}, row {row}: {error}") from error
+            problem = str(error)
+            if is_nan(value):
+                problem = f"NaN is not {definition.type.value}; pass nan_is_null=True to store it as NULL"
+            raise TypeMismatchError(f"column {definition.name!r}, row {row}: {problem}") from error
     return fitted
 
 
 def _integers(values: list[Any], definition: ColumnDef) -> NDArray[Any]:
-    low, high = INTEGER_RANGE[definition.type]
     try:
         wide = np.array(values, np.int64)
     except OverflowError:
-        row = next(index for index, value in enumerate(values) if not low <= value <= high)
-        raise _out_of_range(definition, row, values[row]) from None
+        wide = np.array(_fitted(values, definition, False), np.int64)  # Reports the row.
     return _narrowed(wide, definition)
 
 
@@ -153,7 +177,12 @@ def text_column(kind: DataType, values: Sequence[Any], valid: Mask | None) -> Co
 
 
 def column_from_array(
-    values: NDArray[Any], definition: ColumnDef, *, valid: Mask | None = None, nan_is_null: bool = False
+    values: NDArray[Any],
+    definition: ColumnDef,
+    *,
+    valid: Mask | None = None,
+    nan_is_null: bool = False,
+    takes_whole_floats: bool = False,
 ) -> Column:
     """Give a NumPy array as a column.
 
@@ -167,18 +196,18 @@ def column_from_array(
     nan_is_null : bool
         Whether NaN stands for NULL; then floats that are whole fit integer
         columns too, because that is how pandas keeps integers with gaps.
+    takes_whole_floats : bool
+        Whether whole floats fit integer columns regardless of `nan_is_null`.
 
     Raises
     ------
     TypeMismatchError
         Naming column, row and mend.
     """
-    if values.ndim != 1:
-        raise TypeMismatchError(f"column {definition.name!r} takes one dimension, not {values.ndim}")
-    if isinstance(values, np.ma.MaskedArray):
+    if isinstance(values, np.ma.MaskedArray) and values.dtype.names is None:
         unmasked = ~np.ma.getmaskarray(values)
         valid = unmasked if valid is None else valid & unmasked
-        values = values.filled(None) if values.dtype == object else np.asarray(values.data)
+        values = np.asarray(values.data)
     kind = values.dtype.kind
     if kind in "OUT":
         listed = values.tolist()
@@ -191,18 +220,21 @@ def column_from_array(
         present = ~np.isnan(values)
         valid = present if valid is None else valid & present
     if kind == "M":
+        values = values.astype(values.dtype.newbyteorder("="), copy=False)
         present = ~np.isnat(values)
         valid = present if valid is None else valid & present
+    if not len(values) or (valid is not None and not valid.any()):
+        return null_column(definition, len(values))
     if valid is not None and valid.all():
         valid = None
-    stored = _stored(values, definition, valid, nan_is_null)
+    stored = _stored(values, definition, valid, nan_is_null or takes_whole_floats)
     if valid is not None:
         stored = np.where(valid, stored, stored.dtype.type(0))
     return checked(Column(definition.type, stored, valid), definition)
 
 
 def _stored(
-    values: NDArray[Any], definition: ColumnDef, valid: Mask | None, nan_is_null: bool
+    values: NDArray[Any], definition: ColumnDef, valid: Mask | None, takes_whole_floats: bool
 ) -> NDArray[Any]:
     """Give the physical values of an array; anything where not valid."""
     kind, target = values.dtype.kind, definition.type
@@ -217,17 +249,20 @@ def _stored(
         return _exact_floats(values, definition, valid)
     if kind == "f" and target.is_float:
         return _narrow_floats(values, definition, valid)
-    if kind == "f" and target.is_integer and nan_is_null:
+    if kind == "f" and target.is_decimal:
+        # A float stands for its shortest decimal form, so 9.99 from a CSV file fits a scale of 2.
+        present = values if valid is None else np.where(valid, values, 0)
+        numbers = [Decimal(np.format_float_positional(value)) for value in present]
+        return np.array(_fitted(numbers, definition, False), PHYSICAL[target])
+    if kind == "f" and target.is_integer and takes_whole_floats:
         return _whole_numbers(values, definition, valid)
     if kind == "M" and target is DataType.DATE:
         return _days(values, definition, valid)
-    if kind == "M" and target is DataType.TIMESTAMP:
+    if kind == "M" and target.is_timestamp:
         return _microseconds(values, definition, valid)
     fix = ""
     if kind in "iuf" and target.is_number:
         fix = f"; convert with .astype({target.value!r})"
-        if target.is_decimal:
-            fix = "; pass Decimals, or cast in Arrow, which can round"
     elif kind == "S":
         fix = "; decode bytes with np.char.decode(values)"
         if target is DataType.BYTES:
@@ -243,7 +278,7 @@ def _exact_floats(values: NDArray[Any], definition: ColumnDef, valid: Mask | Non
     if valid is not None:
         large &= valid
     for row in np.flatnonzero(large).tolist():
-        _fitted([int(values[row])], definition, False)
+        _fitted([int(values[row])], definition, False, row)
     return values.astype(PHYSICAL[definition.type])
 
 
@@ -258,7 +293,9 @@ def _narrow_floats(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
 
 
 def _whole_numbers(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
-    present = np.where(np.isnan(values), 0, values)
+    present = values.astype(np.promote_types(values.dtype, np.float64))
+    if valid is not None:
+        present[~valid] = 0
     low, high = INTEGER_RANGE[definition.type]
     # As floats, the int64 limits round up to 2**63, which does not fit any more.
     outside = (present < low) | (present >= high + 1)
@@ -268,35 +305,38 @@ def _whole_numbers(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
 
 
 def _days(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
-    days = values.astype("datetime64[D]")
-    if values.dtype != days.dtype:
-        lost = days.astype(values.dtype) != values
-        _refuse_rows(lost, valid, values, definition, "has a time of day; a date column takes whole days")
-    numbers = days.astype(np.int64)
-    if lie_within(numbers, DATE_MIN, DATE_MAX):
-        return numbers.astype(np.int32)
-    _refuse_rows(
-        (numbers < DATE_MIN) | (numbers > DATE_MAX), valid, values, definition, "is beyond year 9999"
-    )
-    return numbers.astype(np.int32)
+    if values.dtype == "datetime64[D]":
+        days = values.view(np.int64)
+        _check_years(days, DATE_MIN, DATE_MAX, valid, values, definition)
+    else:
+        days, rest = np.divmod(_microseconds(values, definition, valid), 86_400_000_000)
+        _refuse_rows(
+            rest != 0, valid, values, definition, "has a time of day; a date column takes whole days"
+        )
+    return days.astype(np.int32)
 
 
 def _microseconds(values: NDArray[Any], definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
-    exact = values.astype("datetime64[us]", copy=False)
-    if values.dtype != exact.dtype:
+    exact = values
+    if values.dtype != "datetime64[us]":
+        if np.can_cast(values.dtype, "datetime64[us]"):
+            # Checked in the array's own unit, because the conversion to a finer one can wrap.
+            bounds = np.array([TIMESTAMP_MIN, TIMESTAMP_MAX], "datetime64[us]").astype(values.dtype)
+            low, high = bounds.astype(np.int64).tolist()
+            _check_years(values.astype(np.int64), low, high, valid, values, definition)
+        exact = values.astype("datetime64[us]")
         lost = exact.astype(values.dtype) != values
         _refuse_rows(lost, valid, values, definition, "is finer than a microsecond; round to microseconds")
     numbers = exact.astype(np.int64)
-    if lie_within(numbers, TIMESTAMP_MIN, TIMESTAMP_MAX):
-        return numbers
-    beyond = (numbers < TIMESTAMP_MIN) | (numbers > TIMESTAMP_MAX)
-    _refuse_rows(beyond, valid, values, definition, "is beyond year 9999")
+    _check_years(numbers, TIMESTAMP_MIN, TIMESTAMP_MAX, valid, values, definition)
     return numbers
 
 
-def lie_within(numbers: NDArray[Any], low: int, high: int) -> bool:
-    """Say whether no number lies outside the bounds."""
-    return len(numbers) == 0 or (int(numbers.min()) >= low and int(numbers.max()) <= high)
+def _check_years(
+    ticks: I64, low: int, high: int, valid: Mask | None, values: NDArray[Any], definition: ColumnDef
+) -> None:
+    if ticks.min() < low or ticks.max() > high:
+        _refuse_rows((ticks < low) | (ticks > high), valid, values, definition, _NO_YEAR)
 
 
 def _refuse_rows(
@@ -325,7 +365,7 @@ def checked(column: Column, definition: ColumnDef) -> Column:
 
 def python_values(column: Column) -> list[Any]:
     """Give a column's values as Python has them: None, bool, int, float, Decimal, str, date or datetime."""
-    if not (column.type.is_decimal or column.type in (DataType.DATE, DataType.TIMESTAMP)):
+    if not (column.type.is_decimal or column.type in _TEMPORAL):
         return column.to_list()
     # Instants and prices repeat more often than not; each distinct one is built once.
     distinct, inverse = np.unique(column.values, return_inverse=True)

@@ -16,7 +16,7 @@ from crescando.engine.decimals import beyond, write
 from crescando.engine.scaled import floor_to, grow_to
 from crescando.engine.statement import PHYSICAL, Column
 from crescando.errors import TypeMismatchError
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType
+from crescando.schema import DIGITS_MAX, ColumnDef
 
 Mask = NDArray[np.bool_]
 
@@ -53,39 +53,28 @@ def _refuse(faulty: Mask, valid: Mask | None, units: NDArray[Any], scale: int, d
         )
 
 
-def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
-    """Give an Arrow array of decimals in the units of a decimal column; 0 where not valid.
+def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> NDArray[Any] | None:
+    """Return Arrow decimals of any width in the units of a decimal column; 0 where not valid.
+
+    Returns None if Arrow cannot rescale them exactly. Arrow does not report the row, so the caller
+    then converts them one by one.
 
     Raises
     ------
     TypeMismatchError
         Naming column and row, if a number has more digits than the column.
     """
-    scale = array.type.scale
-    if not 0 <= scale <= DIGITS_MAX:
-        raise TypeMismatchError(
-            f"column {definition.name!r} is {definition.type.value} and cannot take Arrow's {array.type}; "
-            f"cast it to pa.decimal128({definition.type.precision}, {definition.type.scale})"
-        )
-    if len(array) == 0:
-        return np.zeros(0, PHYSICAL[definition.type])
+    scale = definition.type.scale
+    if not 0 <= array.type.scale <= 38:
+        return None
     try:
-        wide = array.cast(pa.decimal128(38, scale))
-    except pa.ArrowInvalid as error:
-        raise TypeMismatchError(f"column {definition.name!r}: {error}") from error
-    # 128 bits, the lower half first, with room for a slice's offset.
-    halves = np.frombuffer(wide.buffers()[1], np.int64)[2 * wide.offset :][: 2 * len(wide)]
-    low, high = halves[0::2], halves[1::2]
-    if valid is not None:
-        low, high = np.where(valid, low, 0), np.where(valid, high, 0)
-    large = high != low >> np.int64(63)
-    if large.any():
-        row = int(large.argmax())
-        raise TypeMismatchError(
-            f"column {definition.name!r}, row {row}: {wide[row].as_py()} "
-            f"has more digits than {definition.type.value}"
-        )
-    return rescaled(low, scale, definition, valid)
+        # Widened first, so that rescaling cannot overflow a 32-bit or 64-bit decimal.
+        exact = array.cast(pa.decimal128(38, array.type.scale)).cast(pa.decimal128(DIGITS_MAX, scale))
+    except pa.ArrowInvalid:
+        return None
+    # 18 digits fit the lower half of the 128 bits, which comes first.
+    units = np.frombuffer(exact.buffers()[1], np.int64, 2 * len(exact), 16 * exact.offset)[::2]
+    return rescaled(units if valid is None else np.where(valid, units, 0), scale, definition, valid)
 
 
 def arrow_decimals(pa: Any, column: Column) -> Any:
@@ -97,20 +86,3 @@ def arrow_decimals(pa: Any, column: Column) -> Any:
     if column.valid is not None:
         bits = pa.py_buffer(np.packbits(column.valid, bitorder="little"))
     return pa.Array.from_buffers(kind, len(units), [bits, pa.py_buffer(halves)])
-
-
-def decimal_of_arrow(kind: Any, name: str) -> DataType:
-    """Give the column type of an Arrow decimal type.
-
-    Raises
-    ------
-    TypeMismatchError
-        If it has more digits than any column type.
-    """
-    precision, scale = max(kind.precision, kind.scale), kind.scale
-    if scale < 0 or precision > DIGITS_MAX:
-        raise TypeMismatchError(
-            f"column {name!r}: Arrow's {kind} has no equal among the column types; "
-            "cast it to pa.decimal128(18, scale)"
-        )
-    return DataType.decimal(precision, scale)

@@ -8,16 +8,15 @@ not nullable, everything else is.
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Sequence
 from decimal import Decimal
 from typing import Any
 
 import numpy as np
 
-from crescando.client.constant import normalise, scale_of
-from crescando.client.decimals import decimal_of_arrow
-from crescando.client.intake import raw_columns
+from crescando.client.columns import is_nan
+from crescando.client.constant import normalise, scale_of, type_of
+from crescando.client.sources import normalise_column, sample_columns
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
 
@@ -36,16 +35,20 @@ _NUMPY: dict[str, DataType] = {
     "float64": DataType.FLOAT64,
 }
 
-_PYTHON: tuple[tuple[type, DataType], ...] = (
-    (bool, DataType.BOOL),
-    (int, DataType.INT64),
-    (float, DataType.FLOAT64),
-    (Decimal, DataType.decimal(DIGITS_MAX)),
-    (str, DataType.STRING),
-    (bytes, DataType.BYTES),
-    (dt.datetime, DataType.TIMESTAMP),
-    (dt.date, DataType.DATE),
-)
+_DECIMAL = DataType.decimal(DIGITS_MAX)
+
+_PYTHON: dict[type, DataType | None] = {
+    type(None): None,
+    bool: DataType.BOOL,
+    int: DataType.INT64,
+    float: DataType.FLOAT64,
+    Decimal: _DECIMAL,
+    str: DataType.STRING,
+    bytes: DataType.BYTES,
+}
+
+WIDE_SCALE = 9
+"""Largest default scale of a decimal narrowed to 18 digits, so that later values have room to grow."""
 
 
 def schema_from(
@@ -63,8 +66,8 @@ def schema_from(
     name : str
         Of the table.
     frame : object
-        A DataFrame, Arrow table or stream, structured array, dict of columns,
-        or dict rows; only its types are looked at.
+        A pandas, Polars or Spark DataFrame, Arrow table or stream, structured array, dict of
+        columns, or dict rows. Only the schema of a stream is read; other iterators are rejected.
     partition_key : str, optional
         The first column of the primary key if not given.
     primary_key : str or sequence of str
@@ -86,7 +89,7 @@ def schema_from(
                 "name the partition key: partition_key='…' (or a primary key, whose first column serves)"
             )
         partition_key = keys[0]
-    raw = raw_columns(frame)
+    raw = sample_columns(frame)
     required = {partition_key, *keys}
     columns = tuple(
         ColumnDef(column, infer_type(column, values), column not in required)
@@ -105,114 +108,97 @@ def infer_type(name: str, values: Any) -> DataType:
     TypeMismatchError
         Naming the column and what to do.
     """
-    dtype = getattr(values, "dtype", None)
-    if isinstance(dtype, np.dtype):
-        return _from_dtype(name, dtype, values)
-    if dtype is not None and not isinstance(values, (list, tuple)):
-        return _from_extension(name, dtype, values)
-    if hasattr(values, "type") and type(values).__module__.startswith("pyarrow"):
-        return _from_arrow(name, values.type)
-    return _from_objects(name, values)
+    values = normalise_column(name, values)
+    if isinstance(values, list):
+        return _from_objects(name, values)
+    if isinstance(values, np.ndarray):
+        return _from_dtype(name, values.dtype)
+    return _from_arrow(name, values)
 
 
-def _from_dtype(name: str, dtype: np.dtype[Any], values: Any) -> DataType:
-    if dtype.kind in "OUT":
-        return DataType.STRING if dtype.kind in "UT" else _from_objects(name, _present(values))
+def _from_dtype(name: str, dtype: np.dtype[Any]) -> DataType:
+    if dtype.kind in "UT":
+        return DataType.STRING
     if dtype.kind == "M":
-        is_day = np.datetime_data(dtype)[0] in ("Y", "M", "W", "D")
-        if not is_day and not isinstance(values, np.ndarray):
-            raise TypeMismatchError(
-                f"column {name!r}: {dtype} is naive; give it a zone with .dt.tz_localize('UTC'), "
-                "or take the day with .dt.date"
-            )
-        return DataType.DATE if is_day else DataType.TIMESTAMP
-    found = _NUMPY.get(dtype.name)
-    if found is None:
-        raise TypeMismatchError(f"column {name!r}: {dtype} has no equal among the column types; convert it")
-    return found
+        return DataType.DATE if np.datetime_data(dtype)[0] in ("Y", "M", "W", "D") else DataType.TIMESTAMP
+    if dtype.name not in _NUMPY:
+        raise _unsupported(name, dtype)
+    return _NUMPY[dtype.name]
 
 
-def _from_extension(name: str, dtype: Any, values: Any) -> DataType:
-    kind = type(dtype).__name__
-    if kind == "CategoricalDtype":
-        return infer_type(name, dtype.categories)
-    if kind == "DatetimeTZDtype":
-        return DataType.TIMESTAMP
-    if kind == "ArrowDtype":
-        return _from_arrow(name, dtype.pyarrow_dtype)
-    if kind == "StringDtype":
+def _from_arrow(name: str, array: Any) -> DataType:
+    from pyarrow import types
+
+    kind = array.type
+    if types.is_large_string(kind) or types.is_null(kind):
         return DataType.STRING
-    plain = getattr(dtype, "numpy_dtype", None)
-    if isinstance(plain, np.dtype) and plain.name in _NUMPY:
-        return _NUMPY[plain.name]
-    return _from_objects(name, _present(values))
-
-
-def _from_arrow(name: str, kind: Any) -> DataType:
-    from crescando.client.arrow import pyarrow
-
-    types = pyarrow().types
-    if types.is_dictionary(kind):
-        return _from_arrow(name, kind.value_type)
-    if types.is_string(kind) or types.is_large_string(kind) or types.is_string_view(kind):
-        return DataType.STRING
-    if types.is_binary(kind) or types.is_large_binary(kind) or types.is_fixed_size_binary(kind):
+    if types.is_large_binary(kind):
         return DataType.BYTES
     if types.is_date(kind):
         return DataType.DATE
-    if types.is_decimal(kind):
-        return decimal_of_arrow(kind, name)
     if types.is_timestamp(kind):
-        if kind.tz is None:
-            raise TypeMismatchError(
-                f"column {name!r}: {kind} is naive; cast it to pa.timestamp('us', tz='UTC')"
-            )
-        return DataType.TIMESTAMP
-    found = _NUMPY.get(
-        {"halffloat": "float16", "float": "float32", "double": "float64"}.get(str(kind), str(kind))
-    )
+        return DataType.TIMESTAMP_NTZ if kind.tz is None else DataType.TIMESTAMP
+    if types.is_decimal(kind):
+        precision = max(kind.precision, kind.scale)
+        if kind.scale >= 0 and precision <= DIGITS_MAX:
+            return DataType.decimal(precision, kind.scale)
+        return _narrowed_decimal(name, array.drop_null().unique().to_pylist(), kind.scale)
+    found = _NUMPY.get({"float": "float32", "double": "float64"}.get(str(kind), str(kind)))
     if found is None:
-        raise TypeMismatchError(
-            f"column {name!r}: Arrow's {kind} has no equal among the column types; cast it"
-        )
+        raise _unsupported(name, kind)
     return found
 
 
-def _present(values: Any) -> list[Any]:
-    """Give the values that are not missing, of an object array or Series."""
-    listed = values.tolist()
-    if hasattr(values, "isna"):
-        listed = [
-            value for value, is_missing in zip(listed, values.isna().tolist(), strict=True) if not is_missing
-        ]
-    return list(listed)
+def _unsupported(name: str, kind: object) -> TypeMismatchError:
+    return TypeMismatchError(
+        f"column {name!r}: no column type holds {kind}; convert it to numbers or strings, or drop it"
+    )
 
 
-def _from_objects(name: str, values: Sequence[Any]) -> DataType:
-    found: set[DataType] = set()
-    for kind in set(map(type, values)):
-        # One value stands for all of its type.
-        sample = normalise(next(value for value in values if type(value) is kind))
-        if sample is not None:
-            found.add(next(each for python, each in _PYTHON if isinstance(sample, python)))
+def _from_objects(name: str, values: list[Any]) -> DataType:
+    if not values:
+        raise TypeMismatchError(
+            f"column {name!r} has no values to infer a type from; add one, or declare it with ColumnDef"
+        )
+    classes = set(map(type, values))
+    if classes <= _PYTHON.keys() and Decimal not in classes:
+        kinds = {_PYTHON[each] for each in classes}
+    else:
+        # The class is not enough: a datetime may have a zone, and a NumPy scalar may be NaT.
+        try:
+            values = list(map(normalise, values))
+            kinds = {_PYTHON.get(type(value)) or type_of(value) for value in values}
+        except TypeMismatchError as error:
+            raise TypeMismatchError(f"column {name!r}: {error}") from error
+    found = {kind for kind in kinds if kind is not None}
     if found == {DataType.INT64, DataType.FLOAT64}:
         return DataType.FLOAT64
-    if any(each.is_decimal for each in found) and found <= {DataType.INT64, DataType.decimal(DIGITS_MAX)}:
-        return _from_decimals(name, values)
-    if len(found) != 1:
-        seen = ", ".join(sorted(each.value for each in found)) or "only NULL"
-        raise TypeMismatchError(
-            f"the type of column {name!r} cannot be told from {seen}; declare it with ColumnDef"
-        )
-    return found.pop()
+    if len(found) > 1 and any(map(is_nan, values)):
+        # DataFrame.to_dict() writes NaN for a missing value of any type.
+        return _from_objects(name, [value for value in values if not is_nan(value)])
+    if found - {DataType.INT64} == {_DECIMAL}:
+        numbers = [Decimal(value) for value in values if value is not None]
+        scale = max(map(scale_of, numbers))
+        if scale + _whole_digits(numbers) <= DIGITS_MAX:
+            return DataType.decimal(DIGITS_MAX, scale)
+        return _narrowed_decimal(name, numbers, scale)
+    if len(found) > 1:
+        seen = ", ".join(sorted(each.value for each in found))
+        raise TypeMismatchError(f"column {name!r} mixes {seen}; convert its values to one type")
+    return found.pop() if found else DataType.STRING
 
 
-def _from_decimals(name: str, values: Sequence[Any]) -> DataType:
-    """Give the decimal of 18 digits whose scale is the longest that any value is written with."""
-    scale = max(scale_of(value) for value in values if isinstance(value, Decimal) and value.is_finite())
-    if scale > DIGITS_MAX:
+def _narrowed_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
+    """Return a decimal of 18 digits that holds numbers declared with more."""
+    whole = _whole_digits(numbers)
+    fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)
+    if whole + fraction > DIGITS_MAX:
         raise TypeMismatchError(
-            f"column {name!r} has {scale} digits after the point, more than {DIGITS_MAX}; "
-            "round it with .quantize()"
+            f"column {name!r} needs {whole} digits before the point and {fraction} after it, and a decimal "
+            f"has at most {DIGITS_MAX}; round it, or convert it to floats or strings"
         )
-    return DataType.decimal(DIGITS_MAX, scale)
+    return DataType.decimal(DIGITS_MAX, max(fraction, min(scale, WIDE_SCALE, DIGITS_MAX - whole)))
+
+
+def _whole_digits(numbers: Sequence[Decimal]) -> int:
+    return max([0, *(number.adjusted() + 1 for number in numbers if number)])

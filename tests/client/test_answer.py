@@ -250,3 +250,33 @@ def test_bytes_go_out_as_they_came_in() -> None:
     assert answer.to_arrow().column("b").to_pylist() == values
     assert answer.to_pandas()["b"].tolist() == values
     assert answer.to_numpy()["b"].tolist() == values
+
+
+def test_polars_frame_has_the_same_rows():
+    pytest.importorskip("polars")
+    answer = answer_of({name: column for name, column in VALUES.items() if name != "f"})
+
+    assert answer.to_polars().to_dicts() == answer.dicts()
+
+
+def test_timestamp_without_a_zone_is_naive_in_every_form():
+    noon = dt.datetime(2024, 3, 1, 12)
+    answer = answer_of({"t": (DataType.TIMESTAMP_NTZ, [noon, None])})
+
+    assert answer.column("t") == answer.to_arrow()["t"].to_pylist() == [noon, None]
+    assert answer.to_numpy()["t"].tolist() == [noon, None]
+    assert answer.to_pandas()["t"].tolist() == [noon, pd.NaT]
+
+
+def test_html_escapes_names_and_values():
+    html = answer_of({"<b>": (DataType.STRING, ["<script>&", None, "NULL"])})._repr_html_()
+
+    assert "<th>&lt;b&gt;</th>" in html
+    assert "<td>&lt;script&gt;&amp;</td></tr><tr><td><i>NULL</i></td></tr><tr><td>NULL</td>" in html
+
+
+def test_html_is_bounded():
+    html = answer_of({f"{n}" * 500: (DataType.STRING, ["x" * 500] * 30) for n in range(50)})._repr_html_()
+
+    assert len(html) < 50_000
+    assert "20 rows not shown; 10 columns not shown" in html

@@ -91,7 +91,7 @@ def test_integer_arrays_are_whole_numbers() -> None:
         (Decimal("1.005"), "quantize"),
         (Decimal("10000000"), "out of range"),
         (Decimal("1e500"), "out of range"),
-        (1.5, "pass a Decimal"),
+        (1.505, "more digits"),
         (Decimal("nan"), "not a number of digits"),
         (Decimal("1e999999"), "beyond every column type"),
         ("1.5", "pass a number"),
@@ -106,12 +106,12 @@ def test_what_a_decimal_column_cannot_hold_is_told(value: object, said: str) -> 
 @pytest.mark.parametrize(
     ("values", "said"),
     [
-        (np.array([1.5]), "Decimals"),
+        (np.array([1.505]), "more digits"),
         (np.array([10_000_000]), "more digits"),
         (np.array([2**64 - 1], np.uint64), "more digits"),
         (pa.array([Decimal("1.005")], pa.decimal128(9, 3)), r"row 0: 1\.005"),
-        (pa.array([Decimal(10) ** 30], pa.decimal128(38, 0)), "more digits"),
-        (pa.array([Decimal("1e-20")], pa.decimal128(38, 20)), "cast it"),
+        (pa.array([Decimal(10) ** 30], pa.decimal128(38, 0)), "out of range"),
+        (pa.array([Decimal("1e-20")], pa.decimal128(38, 20)), "more digits"),
     ],
 )
 def test_arrays_that_do_not_fit_are_told(values: object, said: str) -> None:
@@ -138,8 +138,18 @@ def test_types_are_inferred_with_the_longest_scale() -> None:
         DataType.decimal(18, 2),
     ]
     assert arrow.column("p").type is DataType.decimal(7, 2)
-    with pytest.raises(TypeMismatchError, match="decimal128"):
-        schema_from("t", pa.table({"k": [1], "p": pa.array([1], pa.decimal128(38, 2))}), primary_key="k")
+
+
+@pytest.mark.parametrize(
+    ("number", "declared", "inferred"),
+    [("12.5", 2, 2), ("12.5", 18, 9), ("1e-12", 18, 12), ("1e15", 18, 2), ("100", -2, 0)],
+)
+def test_wide_decimal_is_inferred_with_a_scale_that_holds_its_values(number, declared, inferred):
+    rows = {"k": [1], "p": pa.array([Decimal(number)], pa.decimal128(38, declared))}
+    schema = schema_from("t", rows, primary_key="k")
+
+    assert schema.column("p").type is DataType.decimal(18, inferred)
+    assert take_in(schema, rows).columns[1].to_list() == [Decimal(number).scaleb(inferred)]
 
 
 @pytest.mark.parametrize(

@@ -31,6 +31,13 @@ def types_of(frame) -> dict[str, str]:
         (pa.array([b"a"]), "bytes"),
         ([dt.date(2013, 1, 1)], "date"),
         ([dt.datetime(2013, 1, 1, tzinfo=UTC)], "timestamp"),
+        ([dt.datetime(2013, 1, 1)], "timestamp_ntz"),
+        (pd.Series(pd.to_datetime(["2013-01-01"])), "timestamp_ntz"),
+        (pa.array([0], pa.timestamp("us")), "timestamp_ntz"),
+        ([None], "string"),
+        (pa.nulls(1), "string"),
+        (["a", float("nan")], "string"),
+        ([np.datetime64("NaT", "D"), np.datetime64("2013-01-01")], "date"),
         ([np.int8(1)], "int64"),
         (np.array([1], np.int8), "int8"),
         (np.array([1], np.uint8), "int16"),
@@ -83,15 +90,12 @@ def test_keys_are_not_nullable_and_the_rest_is() -> None:
 @pytest.mark.parametrize(
     ("values", "said"),
     [
-        ([None], "only NULL"),
-        ([], "only NULL"),
+        ([], "no values"),
         ([1, "a"], "int64, string"),
         ([True, 1], "bool, int64"),
-        ([dt.datetime(2013, 1, 1)], "naive"),
+        ([dt.datetime(2013, 1, 1, tzinfo=UTC), dt.datetime(2013, 1, 1)], "timestamp, timestamp_ntz"),
         (np.array([1j]), "complex"),
         (np.array([b"x"]), r"\|S1"),
-        (pd.Series(pd.to_datetime(["2013-01-01"])), "tz_localize"),
-        (pa.array([0], pa.timestamp("us")), "naive"),
     ],
 )
 def test_what_cannot_be_told_is_refused_with_the_column(values, said: str) -> None:

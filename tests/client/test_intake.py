@@ -177,7 +177,8 @@ def test_dicts_that_lack_a_column_give_null() -> None:
 def test_nan_is_a_number_unless_pandas_or_the_caller_says_otherwise() -> None:
     plain = {"id": [1], "fare": np.array([np.nan])}
     assert np.isnan(taken(plain)["fare"][0])
-    assert np.isnan(taken(pd.DataFrame(plain))["fare"][0])
+    assert taken(pd.DataFrame(plain))["fare"] == [None]
+    assert np.isnan(taken(pd.DataFrame(plain), nan_is_null=False)["fare"][0])
     assert np.isnan(taken({"id": 1, "fare": float("nan")})["fare"][0])
     assert np.isnan(taken(pa.table({"id": [1], "fare": [float("nan")]}))["fare"][0])
     for rows in (plain, pd.DataFrame(plain), {"id": 1, "fare": float("nan")}):
@@ -279,7 +280,7 @@ def test_moments_of_arrow_end_with_the_calendar(
         ([(1, 2)], "row 0 is a tuple"),
         ({}, "empty"),
         ({1: [1]}, "column name"),
-        (pd.DataFrame({0: [1]}), "column name"),
+        (pd.DataFrame({("a", "b"): [1]}), "column name"),
         (pd.DataFrame([[1, 2]], columns=["id", "id"]), "two columns"),
     ],
 )

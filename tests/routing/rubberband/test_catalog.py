@@ -73,7 +73,7 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
         (AddColumn("z", NEW), "no table is named 'z'"),
         (DropColumn("z", "v"), "no table is named 'z'"),
         (AddColumn("a", ColumnDef("v", DataType.BOOL)), "'v' is declared twice"),
-        (AddColumn("a", ColumnDef("no name", DataType.BOOL)), "not an identifier"),
+        (AddColumn("a", ColumnDef("", DataType.BOOL)), "non-empty"),
         (AddColumn("a", ColumnDef("x", DataType.BOOL, False)), "must be nullable"),
         (DropColumn("a", "k"), "part of a key"),
         (DropColumn("a", "w"), "has no column 'w'"),
