@@ -262,6 +262,9 @@ def _tried(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certif
 def check_private(path: Path) -> None:
     """See that nobody else can read a key.
 
+    The group may read a read-only file (0440), which is how container platforms mount secrets.
+    Execute bits, which Spark adds to shipped files, expose nothing.
+
     Raises
     ------
     CredentialsError
@@ -271,10 +274,13 @@ def check_private(path: Path) -> None:
         status = os.stat(path)
     except OSError as error:
         raise CredentialsError(str(path), f"it cannot be read: {_said(error)}") from error
-    if status.st_mode & (stat.S_IRWXG | stat.S_IRWXO):
-        mode = stat.S_IMODE(status.st_mode)
+    mode = stat.S_IMODE(status.st_mode)
+    forbidden = stat.S_IWGRP | stat.S_IROTH | stat.S_IWOTH | (stat.S_IRGRP if mode & stat.S_IWUSR else 0)
+    if mode & forbidden:
         raise CredentialsError(
-            str(path), f"others may read the key in it (mode {mode:04o}); run: chmod 600 {path}"
+            str(path),
+            f"others may read the key in it (mode {mode:04o}); run: chmod 600 {path} "
+            "(or mount it with mode 0440)",
         )
     if status.st_uid not in (os.geteuid(), 0):
         raise CredentialsError(str(path), f"it belongs to another user (number {status.st_uid})")

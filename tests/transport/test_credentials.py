@@ -66,6 +66,9 @@ def forged(forgery: Forgery) -> Callable[[Path, Forger], None]:
         (lambda path, _: path.unlink(), "cannot be read: No such file"),
         (lambda path, _: path.chmod(0o640), r"others may read the key in it \(mode 0640\); run: chmod 600"),
         (lambda path, _: path.chmod(0o604), "chmod 600"),
+        (lambda path, _: path.chmod(0o444), "mount it with mode 0440"),
+        (lambda path, _: path.chmod(0o460), "chmod 600"),
+        (lambda path, _: path.chmod(0o602), "chmod 600"),
         (lambda path, _: path.write_bytes(b""), "must hold a key, its certificate and the authorities"),
         (broken, "must hold a key, its certificate and the authorities"),
         (without_key, "must hold a key, its certificate and the authorities"),
@@ -90,6 +93,13 @@ def test_a_file_of_no_use_is_refused_with_its_mend(
 
     assert refused.value.file
     assert "PRIVATE KEY" not in str(refused.value)
+
+
+@pytest.mark.parametrize("mode", [0o400, 0o440, 0o551, 0o711], ids=oct)
+def test_mounted_and_shipped_files_are_accepted(path, mode):
+    serial = FileCredentials(path).certificate.serial
+    path.chmod(mode)
+    assert FileCredentials(path).certificate.serial == serial
 
 
 @pytest.mark.parametrize("what", ["authorities", "revoked", "denied"])
