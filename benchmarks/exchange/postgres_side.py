@@ -70,7 +70,7 @@ def postgres_unavailable() -> str:
     try:
         import psycopg  # noqa: F401
     except ImportError as error:
-        return f"{error}; install crescando[bench-spark]"
+        return f"{error}; pip install '.[bench-spark]'"
     return unavailable() or driver()
 
 

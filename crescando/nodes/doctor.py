@@ -105,9 +105,7 @@ def _host() -> Iterator[Finding]:
     else:
         yield Finding("file limit", "good", f"{soft:,} files and sockets")
     if importlib.util.find_spec("numba") is None:
-        yield Finding(
-            "kernels", "warning", "numba is not installed: scans are slower", "install crescando[kernels]"
-        )
+        yield Finding("kernels", "warning", "numba is not installed: scans are slower", "pip install numba")
     elif os.environ.get(VARIABLE) == "numpy":
         yield Finding("kernels", "good", f"NumPy's, since {VARIABLE} asks for them")
     elif compiling() is not None:
@@ -116,7 +114,7 @@ def _host() -> Iterator[Finding]:
         yield Finding("kernels", "good", "compiled")
     if importlib.util.find_spec("uvloop") is None:
         yield Finding(
-            "sockets", "warning", "uvloop is not installed: the network costs more", "install crescando[tls]"
+            "sockets", "warning", "uvloop is not installed: the network costs more", "pip install uvloop"
         )
     yield java()
 
@@ -192,11 +190,8 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
             what, "fault", f"there is no folder {folder}", f"run: crescando certs init --dir {folder}"
         )
         return
-    try:
-        from crescando.certificates import AUTHORITY_KEY_FILE, check
-    except ImportError:
-        yield Finding(what, "warning", "cryptography is not installed", "install crescando[tls]")
-        return
+    from crescando.certificates import AUTHORITY_KEY_FILE, check
+
     has_authority = (folder / AUTHORITY_KEY_FILE).exists()
     n_good = 0
     elsewhere = []
