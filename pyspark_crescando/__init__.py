@@ -7,7 +7,8 @@ and predicates travel with them, connections do not.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+import uuid
+from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
@@ -16,19 +17,26 @@ from pyspark.sql.datasource import (
     DataSourceArrowWriter,
     DataSourceReader,
     DataSourceStreamArrowWriter,
-    Filter,
     InputPartition,
     WriterCommitMessage,
 )
 from pyspark.sql.types import StructType
 
-from crescando.client.expression import Expr
 from crescando.client.tickets import LoadTicket
-from crescando.schema import TableSchema
-from crescando.spark.filters import both, predicate
+from crescando.errors import SpecError
+from crescando.spark.catalog import declared_options, store_options, stored_options
+from crescando.spark.environment import driver_defaults
+from crescando.spark.files import once
 from crescando.spark.options import ReadOptions, WriteOptions, read_options, write_options
 from crescando.spark.reading import Piece, arrow_schema, condition, look_up, pin
-from crescando.spark.streaming import Epoch, abort_epoch, begin_stream, commit_epoch, stage_epoch
+from crescando.spark.streaming import (
+    Epoch,
+    abort_epoch,
+    begin_stream,
+    check_same_cluster,
+    commit_epoch,
+    stage_epoch,
+)
 from crescando.spark.types import check_read, spark_schema
 from crescando.spark.writing import Staged, abort, begin, commit, stage
 
@@ -38,6 +46,14 @@ __all__ = ["DefaultSource"]
 class DefaultSource(DataSource):
     """Tables of a crescando cluster: read at one position, written as one."""
 
+    def __init__(self, options: MutableMapping[str, str]) -> None:
+        declared = declared_options(options)
+        super().__init__(options if declared is None else declared)
+        self.is_declaration = declared is not None
+        # Spark creates one instance per frame and plans every query from a copy of it.
+        self.frame_id = uuid.uuid4().hex
+        self.defaults = driver_defaults(self.options) if "table" in self.options else {}
+
     @classmethod
     def name(cls) -> str:
         """Give what users pass to ``format``."""
@@ -45,70 +61,62 @@ class DefaultSource(DataSource):
 
     def schema(self) -> StructType:
         """Give the columns that a read has if the user gives no schema."""
-        options = read_options(self.options)
-        return spark_schema(look_up(options), options.columns)
+        options = read_options(self.options, defaults=self.defaults)
+        schema = spark_schema(look_up(options), options.columns)
+        if self.is_declaration:
+            store_options(schema, {**self.defaults, **self.options})
+        return schema
 
     def reader(self, schema: StructType) -> Reader:
         """Give what plans and does a read of these columns."""
-        options = read_options(self.options)
-        table = look_up(options)
-        check_read(schema, table)
-        return Reader(options, table, schema)
+        given = self.options if "table" in self.options else {**stored_options(schema), **self.options}
+        if "table" not in given:
+            raise SpecError(
+                "a read needs the option table; in CREATE TABLE ... USING crescando, omit the column list, "
+                "or Spark does not pass the options on"
+            )
+        return Reader(read_options(given, defaults=self.defaults), schema, self.frame_id)
 
     def writer(self, schema: StructType, overwrite: bool) -> Writer:
         """Begin the load of a frame with these columns."""
-        return Writer(write_options(self.options, overwrites=overwrite), schema)
+        return Writer(self._write_options(overwrite), schema)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
         """Give what writes the epochs of a stream; output mode ``complete`` is an overwrite of each."""
-        return StreamWriter(write_options(self.options, overwrites=overwrite), schema)
+        options = self._write_options(overwrite)
+        if "url" in self.defaults:
+            check_same_cluster(options)
+        return StreamWriter(options, schema)
 
-
-class _Taken:
-    """`pushFilters` of a reader.
-
-    With the setting off, Spark refuses readers that have such a method of their own,
-    though their rows would be the same. It looks at ``__func__``; so this is the base
-    class's as far as it can see, and takes filters if it is handed some.
-    """
-
-    __func__ = staticmethod(DataSourceReader.pushFilters)
-
-    def __init__(self, reader: Reader) -> None:
-        self._reader = reader
-
-    def __call__(self, filters: list[Filter]) -> Iterable[Filter]:
-        return self._reader.take(filters)
+    def _write_options(self, overwrite: bool) -> WriteOptions:
+        if "table" not in self.options and "path" not in self.options:
+            raise SpecError(
+                "a write needs the option table; Spark does not pass a catalog table's options to writes, "
+                "so use df.write.format('crescando').options(...).save() or INSERT INTO ... WITH (options)"
+            )
+        return write_options(self.options, overwrites=overwrite, defaults=self.defaults)
 
 
 class Reader(DataSourceReader):
-    """A read of some columns, at the position at which it is planned."""
+    """A read of some columns, at the position at which its frame was first planned.
 
-    def __init__(self, options: ReadOptions, table: TableSchema, schema: StructType) -> None:
+    It must not implement ``pushFilters`` or any other pushdown: Spark caches one read plan per
+    frame, so whatever one query pushed would also apply to the frame's other scans.
+    """
+
+    def __init__(self, options: ReadOptions, schema: StructType, frame_id: str) -> None:
         self.options = options
-        self.table = table
         self.asked = schema
-        self.where = condition(options.where)
-        self.taken: list[Expr] = []
-
-    @property
-    def pushFilters(self) -> _Taken:  # noqa: N802  # Spark's name.
-        """What Spark calls with the filters of a query, if it is told to push them."""
-        return _Taken(self)
-
-    def take(self, filters: list[Filter]) -> Iterator[Filter]:
-        """Add the filters that mean here what they mean in Spark, and give back the others."""
-        for each in filters:
-            found = predicate(each, self.table)
-            if found is None:
-                yield each
-            else:
-                self.taken.append(found)
+        self.frame_id = frame_id
 
     def partitions(self) -> Sequence[InputPartition]:
         """Pin the table, and give what each task is to read."""
-        where = both([self.where, *self.taken])
-        return [InputPartition(piece) for piece in pin(self.options, self.asked.fieldNames(), where)]
+        # If the session enables filter pushdown, Spark plans again for every query that has a filter.
+        return [InputPartition(piece) for piece in once(f"frame-{self.frame_id}", self._pin)]
+
+    def _pin(self) -> tuple[Piece, ...]:
+        columns = check_read(self.asked, look_up(self.options))
+        return pin(self.options, columns, condition(self.options.where))
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""

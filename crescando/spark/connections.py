@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from crescando.errors import ClosedError, CrescandoError, StatementError
+from crescando.spark.files import shipped_certificate
 
 if TYPE_CHECKING:
     from crescando.client.store import Store
@@ -44,11 +45,18 @@ class Place:
         The path of the client's certificate, or of the folder that has it: the same on every host.
     client : str
         The client's name, if `tls` is a folder. Any number of workers may share it.
+    shipped : str or None
+        The name under which Spark may have shipped `tls`; such a copy takes precedence.
     """
 
     url: str
     tls: str
     client: str = "app"
+    shipped: str | None = None
+
+    def certificate(self) -> str:
+        """Return the certificate's path on this host."""
+        return str((self.shipped and shipped_certificate(self.shipped)) or self.tls)
 
 
 @dataclass(slots=True)
@@ -103,7 +111,7 @@ class _Connections:
                 self.give_back(place, found)
                 found = None
             if found is None:
-                made = connect(place.url, tls=place.tls, client=place.client, connect_s=connect_s)
+                made = connect(place.url, tls=place.certificate(), client=place.client, connect_s=connect_s)
                 found = self._lend(place, _Kept(made))
             assert found is not None
             return found
@@ -151,7 +159,8 @@ class _Connections:
 
 
 _connections = _Connections()
-os.register_at_fork(after_in_child=_connections.forget)
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_connections.forget)
 
 
 @contextmanager

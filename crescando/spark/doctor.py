@@ -7,8 +7,8 @@ packages are looked at by their metadata, and the Python of workers by asking it
 from __future__ import annotations
 
 import importlib.metadata
-import importlib.util
 import os
+import pkgutil
 import re
 import shutil
 import subprocess
@@ -21,19 +21,19 @@ from crescando.nodes.looks import VERSION
 from crescando.spark.session import SETTINGS
 
 SOURCE_SINCE = (4, 1)
-"""Older versions have no Python data source that takes Arrow and filters; `load`, `extract` and the
+"""Older versions have no Python data source that takes Arrow; `load`, `extract` and the
 other functions work there."""
 
 FUNCTIONS_SINCE = (3, 5)
 UNKNOWN_FROM = (5, 0)
 
-NEEDED = {"pyarrow": ((16,), None), "pandas": ((2, 2), (3,))}
+NEEDED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
 """From which version, and below which."""
 
 PYTHON_S = 30.0
 """How long the Python of workers may take to import what it needs."""
 
-_MEND = "install crescando[spark]"
+_MEND = "install the spark extra: pip install '.[spark]' in a checkout"
 
 
 def examine_spark() -> tuple[Finding, ...]:
@@ -120,7 +120,8 @@ def _packages() -> Iterator[Finding]:
 
 
 def _source() -> Iterator[Finding]:
-    if importlib.util.find_spec("pyspark_crescando") is None:
+    # Spark lists the modules on the path; one that only an import hook can find is not among them.
+    if not any(module.name == "pyspark_crescando" for module in pkgutil.iter_modules()):
         yield Finding(
             "format",
             "fault",

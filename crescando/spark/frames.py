@@ -20,7 +20,7 @@ from crescando.errors import CrescandoError, SpecError
 from crescando.spark.connections import Place
 from crescando.spark.options import CLIENT, LOAD_LEASE_S, READ_LEASE_S, read_options, write_options
 from crescando.spark.reading import Piece, arrow_schema, condition, look_up, pin
-from crescando.spark.types import spark_schema
+from crescando.spark.types import numbered, spark_schema
 from crescando.spark.writing import Staged, abort, begin, commit, kept_alive, stage
 
 if TYPE_CHECKING:
@@ -42,6 +42,9 @@ def load(
     job: str | None = None,
     epoch: int | None = None,
     confirm_overwrite: str | None = None,
+    create_table: bool | None = None,
+    primary_key: str | Iterable[str] | None = None,
+    partition_key: str | None = None,
     lease_s: float = LOAD_LEASE_S,
     timeout_s: float | None = None,
 ) -> LoadOutcome:
@@ -52,8 +55,9 @@ def load(
     df : DataFrame
     table : str
     url, tls, client
-        As `crescando.connect` takes them; `tls` is a path that is the same on all hosts. Without
-        `url` and `tls`, the driver's ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
+        As `crescando.connect` takes them; `tls` is a path that is the same on all hosts, or the name
+        of a file shipped with ``--files``. Without `url` and `tls`, the driver's
+        ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
     write : str
         ``insert``, ``upsert``, ``update``, ``delete`` (of the keys that the frame has), or ``overwrite``.
     rule : str, optional
@@ -67,6 +71,10 @@ def load(
         ``foreachBatch`` gives. One that is committed, or older, is not loaded again.
     confirm_overwrite : str, optional
         The table's name once more, if `write` is ``overwrite``.
+    create_table : bool, optional
+        Create the table from the frame's schema if it does not exist.
+    primary_key, partition_key
+        The keys of that table, as for `table_schema`.
     lease_s : float
         After how long without this driver, or rows from its tasks, everything staged is dropped.
     timeout_s : float, optional
@@ -89,6 +97,9 @@ def load(
             "rule": rule,
             "job": job,
             "confirm_overwrite": confirm_overwrite,
+            "create_table": create_table,
+            "primary_key": [primary_key] if isinstance(primary_key, str) else primary_key,
+            "partition_key": partition_key,
             "lease_s": lease_s,
             "timeout_s": timeout_s,
         },
@@ -101,8 +112,8 @@ def load(
         return commit(options, ticket, ())
     try:
         with _told_by_spark(), kept_alive(options, ticket):
-            task = partial(_staged, options.place, ticket.encode(), options.timeout_s)
-            rows = df.mapInArrow(task, _RECEIPTS).collect()
+            task = partial(_staged, options.place, ticket.encode(), df.columns, options.timeout_s)
+            rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
         return commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows])
     except BaseException:
         with suppress(CrescandoError):
@@ -110,10 +121,13 @@ def load(
         raise
 
 
-def _staged(place: Place, ticket: bytes, timeout_s: float | None, batches: Iterable[Any]) -> Iterator[Any]:
+def _staged(
+    place: Place, ticket: bytes, names: list[str], timeout_s: float | None, batches: Iterable[Any]
+) -> Iterator[Any]:
     import pyarrow as pa
 
-    staged = stage(place, LoadTicket.decode(ticket), batches, timeout_s)
+    named = (batch.rename_columns(names) for batch in batches)
+    staged = stage(place, LoadTicket.decode(ticket), named, timeout_s)
     yield pa.RecordBatch.from_arrays(
         [
             pa.array([staged.partition], pa.int32()),

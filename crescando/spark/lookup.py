@@ -14,12 +14,12 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.base import Isolation
 from crescando.client.expression import Expr, col, param
-from crescando.errors import TypeMismatchError, UnknownColumnError
+from crescando.errors import TypeMismatchError
 from crescando.schema import DataType, TableSchema
 from crescando.spark.connections import Place, connected
 from crescando.spark.options import CLIENT, read_options
 from crescando.spark.reading import arrow_schema, look_up
-from crescando.spark.types import data_type, spark_schema
+from crescando.spark.types import column_of, columns_of, data_type, fits, numbered, resolve, spark_schema
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -87,9 +87,17 @@ def lookup(
     found = spark_schema(schema, names)
     added = [StructField(names[field.name], field.dataType, True) for field in found.fields]
     task = partial(
-        _looked_up, options.place, table, keys, tuple(names), StructType(added), isolation, options.timeout_s
+        _looked_up,
+        options.place,
+        table,
+        df.columns,
+        keys,
+        tuple(names),
+        StructType(added),
+        isolation,
+        options.timeout_s,
     )
-    return df.mapInArrow(task, StructType([*df.schema.fields, *added]))
+    return numbered(df).mapInArrow(task, StructType([*df.schema.fields, *added]))
 
 
 def _keys(
@@ -103,10 +111,9 @@ def _keys(
     else:
         pairs = {name: name for name in on}
     names = frame.fieldNames()
-    for mine, theirs in pairs.items():
-        if mine not in names:
-            raise UnknownColumnError(mine, "the frame", tuple(names))
-        table.column(theirs)
+    pairs = {
+        resolve(mine, names, "the frame"): column_of(table, theirs).name for mine, theirs in pairs.items()
+    }
     if sorted(pairs.values()) != sorted(table.primary_key):
         wanted = ", ".join(table.primary_key) or "there is none"
         raise TypeMismatchError(
@@ -117,7 +124,7 @@ def _keys(
     for theirs in table.primary_key:
         kind = data_type(frame[mine_of[theirs]].dataType, mine_of[theirs])
         wanted_kind = table.column(theirs).type
-        if not (kind is wanted_kind or (_family(kind) and _family(kind) == _family(wanted_kind))):
+        if not (fits(kind, wanted_kind) or (_family(kind) and _family(kind) == _family(wanted_kind))):
             raise TypeMismatchError(
                 f"column {mine_of[theirs]!r} of the frame is {kind.value}, and key column {theirs!r} of "
                 f"table {table.name!r} is {wanted_kind.value}: cast it"
@@ -144,9 +151,9 @@ def _names(
         names = {name: name for name in ([columns] if isinstance(columns, str) else columns)}
     if not names:
         raise TypeMismatchError(f"no column of table {table.name!r} is looked up; name some in columns")
+    names = dict(zip(columns_of(table, names), names.values(), strict=True))
     taken = [name.lower() for name in frame.fieldNames()]
     for theirs, mine in names.items():
-        table.column(theirs)
         if mine.lower() in taken:
             raise TypeMismatchError(
                 f"the frame has a column {mine!r} already: rename it, "
@@ -159,6 +166,7 @@ def _names(
 def _looked_up(
     place: Place,
     table: str,
+    names: list[str],
     keys: tuple[tuple[str, str], ...],
     columns: tuple[str, ...],
     added: StructType,
@@ -176,9 +184,9 @@ def _looked_up(
         statement = (
             store.table_nowait(table)
             .result(timeout_s)
-            .prepare_select(list(columns), where, isolation=isolation)
+            .prepare_select([col(name) for name in columns], where, isolation=isolation)
         )
-        for batch in batches:
+        for batch in (each.rename_columns(names) for each in batches):
             wanted = list(zip(*(_values(pa, batch.column(mine)) for mine, _ in keys), strict=True))
             rows = _rows(statement, wanted, timeout_s)
             nothing = (None,) * len(columns)
@@ -193,7 +201,7 @@ def _looked_up(
 
 def _values(pa: Any, column: Any) -> list[Any]:
     """Give a key column's values; instants in UTC, whatever zone the session calls them by."""
-    if pa.types.is_timestamp(column.type):
+    if pa.types.is_timestamp(column.type) and column.type.tz is not None:
         column = column.cast(pa.timestamp("us", "UTC"))
     values: list[Any] = column.to_pylist()
     return values

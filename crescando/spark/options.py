@@ -8,12 +8,15 @@ would be ignored in silence; an option of the other direction is one too.
 from __future__ import annotations
 
 import os
+import re
 from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
 from crescando.errors import SpecError, nearest_name
 from crescando.spark.connections import Place
+from crescando.spark.environment import ENVIRONMENT, local_defaults
+from crescando.spark.files import shipped_name
 
 Write = Literal["insert", "upsert", "update", "delete", "overwrite"]
 Rule = Literal["fail", "keep", "replace"]
@@ -23,8 +26,8 @@ READ_LEASE_S = 600.0
 
 CLIENT = "app"
 
-ENVIRONMENT = {"url": "CRESCANDO_URL", "tls": "CRESCANDO_TLS"}
-"""Where the driver finds what no option says."""
+_NAME = re.compile(r"\s*`((?:[^`]|``)+)`\s*,|([^,]*),")
+"""One item of a column list: in backticks, as in Spark SQL, or plain."""
 
 _CHECKPOINT = "checkpointlocation"
 _SPARKS_OWN = frozenset({_CHECKPOINT, "queryname", "outputmode"})
@@ -41,7 +44,7 @@ class ReadOptions:
         The cluster, and as whom it is asked.
     table : str
     where : str or None
-        A predicate as text; what Spark pushes down is added to it.
+        A predicate that the store evaluates.
     columns : tuple of str or None
         None for all, or those of the schema that the read is given.
     lease_s : float
@@ -81,6 +84,10 @@ class WriteOptions:
         How long each step may take.
     checkpoint : str or None
         Of a stream: where Spark keeps how far it is, which is the same at every start.
+    create_table : bool
+        Whether a missing table is created from the frame's schema.
+    primary_key, partition_key
+        The keys of that table.
     """
 
     place: Place
@@ -92,6 +99,9 @@ class WriteOptions:
     lease_s: float = LOAD_LEASE_S
     timeout_s: float | None = None
     checkpoint: str | None = None
+    create_table: bool = False
+    primary_key: tuple[str, ...] = ()
+    partition_key: str | None = None
 
 
 def _seconds(name: str, text: object) -> float:
@@ -105,10 +115,12 @@ def _seconds(name: str, text: object) -> float:
 
 
 def _names(name: str, given: object) -> tuple[str, ...]:
-    parts = given.split(",") if isinstance(given, str) else given
+    parts = given
+    if isinstance(given, str):
+        parts = [quoted.replace("``", "`") or plain.strip() for quoted, plain in _NAME.findall(f"{given},")]
     if not isinstance(parts, Iterable):
         raise SpecError(f"option {name} is a list of column names with commas between them, not {given!r}")
-    listed = tuple(str(part).strip() for part in parts)
+    listed = tuple(str(part) for part in parts)
     if not all(listed):
         raise SpecError(f"option {name} is a list of column names with commas between them, not {given!r}")
     for each in listed:
@@ -135,6 +147,10 @@ def _one_of(known: tuple[str, ...]) -> Callable[[str, object], str]:
     return checked
 
 
+def _boolean(name: str, given: object) -> bool:
+    return _one_of(("true", "false"))(name, str(given)) == "true"
+
+
 _COMMON: dict[str, Callable[[str, object], Any]] = {
     "url": _text,
     "tls": _text,
@@ -151,22 +167,27 @@ _WRITE = {
     "rule": _one_of(get_args(Rule)),
     "job": _text,
     "confirm_overwrite": _text,
+    "create_table": _boolean,
+    "primary_key": _names,
+    "partition_key": _text,
 }
 
 
-def read_options(given: Mapping[str, object]) -> ReadOptions:
-    """Check the options of a read.
+def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None) -> ReadOptions:
+    """Check the options of a read; `defaults` is as for `write_options`.
 
     Raises
     ------
     SpecError
         Naming the first that is wrong, unknown or missing.
     """
-    parsed = _parsed(given, _READ, "a read", _WRITE)
+    parsed = _parsed(given, _READ, "a read", _WRITE, defaults)
     return ReadOptions(_place(parsed), **parsed)
 
 
-def write_options(given: Mapping[str, object], *, overwrites: bool = False) -> WriteOptions:
+def write_options(
+    given: Mapping[str, object], *, overwrites: bool = False, defaults: Mapping[str, str] | None = None
+) -> WriteOptions:
     """Check the options of a write.
 
     Parameters
@@ -174,13 +195,15 @@ def write_options(given: Mapping[str, object], *, overwrites: bool = False) -> W
     given : mapping
     overwrites : bool
         Whether Spark's mode is ``overwrite``.
+    defaults : mapping, optional
+        Values for ``url`` and ``tls``; by default from this process's environment.
 
     Raises
     ------
     SpecError
         Naming the first that is wrong, unknown or missing.
     """
-    parsed = _parsed(given, _WRITE, "a write", _READ)
+    parsed = _parsed(given, _WRITE, "a write", _READ, defaults)
     confirmed = parsed.pop("confirm_overwrite", None)
     place = _place(parsed)
     write = parsed.setdefault("write", "overwrite" if overwrites else "insert")
@@ -197,6 +220,14 @@ def write_options(given: Mapping[str, object], *, overwrites: bool = False) -> W
         raise SpecError(f"option confirm_overwrite goes with an overwrite, and this is {write!r}")
     if write != "insert" and "rule" in parsed:
         raise SpecError(f"option rule goes with write 'insert', and this is {write!r}")
+    has_key = "primary_key" in parsed or "partition_key" in parsed
+    if has_key and "create_table" not in parsed:
+        raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")
+    if parsed.get("create_table"):
+        if not has_key:
+            raise SpecError("option create_table needs the option primary_key or partition_key")
+        if write in ("update", "delete"):
+            raise SpecError(f"option create_table does not apply to write {write!r}, which adds no rows")
     checkpoint = next((str(value) for name, value in given.items() if name.lower() == _CHECKPOINT), None)
     return WriteOptions(place, **parsed, checkpoint=checkpoint)
 
@@ -206,8 +237,9 @@ def _parsed(
     known: Mapping[str, Callable[[str, object], Any]],
     what: str,
     others: Mapping[str, object],
+    defaults: Mapping[str, str] | None,
 ) -> dict[str, Any]:
-    parsed: dict[str, Any] = {}
+    parsed: dict[str, Any] = dict(local_defaults() if defaults is None else defaults)
     for name, value in given.items():
         lower = name.lower()
         if lower in _SPARKS_OWN or value is None:
@@ -222,9 +254,6 @@ def _parsed(
             hint = f"; did you mean {near!r}?" if near else f"; there are {', '.join(sorted(known))}"
             raise SpecError(f"no option is named {name!r}{hint}")
         parsed[lower] = reader(lower, value)
-    for name, variable in ENVIRONMENT.items():
-        if name not in parsed and os.environ.get(variable):
-            parsed[name] = os.environ[variable]
     for name in ("url", "tls", "table"):
         if name not in parsed:
             instead = f", or the driver's {ENVIRONMENT[name]}" if name in ENVIRONMENT else ""
@@ -233,5 +262,6 @@ def _parsed(
 
 
 def _place(parsed: dict[str, Any]) -> Place:
+    tls = parsed.pop("tls")
     # Workers have folders of their own.
-    return Place(parsed.pop("url"), os.path.abspath(parsed.pop("tls")), parsed.pop("client", CLIENT))
+    return Place(parsed.pop("url"), os.path.abspath(tls), parsed.pop("client", CLIENT), shipped_name(tls))

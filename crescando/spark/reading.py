@@ -13,9 +13,10 @@ from dataclasses import dataclass
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.expression import Expr
+from crescando.client.expression import Expr, col
 from crescando.client.pinned import PinnedPart, PinTicket
 from crescando.client.textual import expr
+from crescando.errors import SnapshotExpiredError
 from crescando.schema import TableSchema
 from crescando.spark.connections import Place, connected
 from crescando.spark.options import ReadOptions
@@ -47,16 +48,22 @@ class Piece:
 
     def batches(self, schema: Any) -> Iterator[Any]:
         """Read, and give record batches of a pyarrow schema."""
-        with connected(self.place, self.timeout_s) as store:
-            for answer in store.read_pinned(
-                PinTicket.decode(self.ticket),
-                PinnedPart.decode(self.part),
-                columns=list(self.columns),
-                where=self.where,
-                timeout_s=self.timeout_s,
-            ):
-                if len(answer):
-                    yield from answer.to_arrow().cast(schema).to_batches()
+        try:
+            with connected(self.place, self.timeout_s) as store:
+                for answer in store.read_pinned(
+                    PinTicket.decode(self.ticket),
+                    PinnedPart.decode(self.part),
+                    columns=[col(name) for name in self.columns],
+                    where=self.where,
+                    timeout_s=self.timeout_s,
+                ):
+                    if len(answer):
+                        yield from answer.to_arrow().rename_columns(schema.names).cast(schema).to_batches()
+        except SnapshotExpiredError as error:
+            raise SnapshotExpiredError(
+                f"{error.reason} (a Spark frame keeps its snapshot: call load() or extract() again "
+                "for a new frame; the option lease_s sets the lease)"
+            ) from None
 
 
 def look_up(options: ReadOptions) -> TableSchema:
@@ -98,7 +105,8 @@ def pin(
     names = tuple(columns)
     with connected(options.place, options.timeout_s) as store:
         # What is wrong with the statement is told here, not by every task.
-        store.table_nowait(options.table).result(options.timeout_s).prepare_select(list(names), where)
+        table = store.table_nowait(options.table).result(options.timeout_s)
+        table.prepare_select([col(name) for name in names], where)
         # Nobody tells when Spark is done with a read; the lease, which tasks renew, ends what it holds.
         pinned = store.pin(options.table, lease_s=options.lease_s, timeout_s=options.timeout_s)
         ticket = pinned.ticket.encode()

@@ -8,23 +8,25 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
+from crescando.spark.environment import publish
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
 SETTINGS = {
-    "spark.sql.python.filterPushdown.enabled": "true",
     "spark.sql.execution.pyspark.udf.hideTraceback.enabled": "true",
     "spark.python.worker.reuse": "true",
     "spark.ui.showConsoleProgress": "false",
     "spark.log.level": "ERROR",
 }
-"""Filters go to the shared scans; errors say in their first line what is wrong; workers keep their
+"""Errors say in their first line what is wrong; workers keep their
 connections; nothing is printed but what a program prints itself."""
 
 
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     """Set what reads and writes of crescando need in a session that is yet to be made.
+
+    In that session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
 
     Parameters
     ----------
@@ -53,4 +55,13 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
         raise SpecError(f"Spark needs Java: {found.text}; {found.mend}")
     for name, value in SETTINGS.items():
         builder = builder.config(name, value)
+    create = builder.getOrCreate
+
+    def get_or_create() -> SparkSession:
+        session = create()
+        publish()
+        return session
+
+    # Publishing needs the running application, and Spark has no hook for its start.
+    builder.getOrCreate = get_or_create  # type: ignore[method-assign]
     return builder

@@ -14,6 +14,7 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.tickets import LoadTicket
 from crescando.errors import SpecError
+from crescando.spark.files import once
 from crescando.spark.options import WriteOptions
 from crescando.spark.writing import Staged, abort, begin, commit, stage
 from crescando.types import AT_COMMIT, NAMELESS
@@ -39,6 +40,23 @@ class Epoch:
     ticket: bytes
     query: str
     staged: Staged
+
+
+def check_same_cluster(options: WriteOptions) -> None:
+    """Keep a stream from following ``CRESCANDO_URL`` to another cluster; Spark resolves it for each epoch.
+
+    Raises
+    ------
+    SpecError
+        If an earlier epoch used another URL.
+    """
+    stream = repr((options.checkpoint, options.job, options.table)).encode()
+    first = once(f"stream-{hashlib.blake2b(stream, digest_size=16).hexdigest()}", lambda: options.place.url)
+    if first != options.place.url:
+        raise SpecError(
+            f"CRESCANDO_URL changed from {first} to {options.place.url} after the stream to table "
+            f"{options.table!r} started: restart it with the option url"
+        )
 
 
 def begin_stream(options: WriteOptions, frame: StructType) -> LoadTicket:

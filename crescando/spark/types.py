@@ -2,19 +2,21 @@
 
 Rules of the file: nothing is converted, only named and compared. A type that is
 none here is refused with what takes its place. A frame's column fits a table's
-if every value of its type is a value of the other's: anything narrower would
-fail some rows in the middle of a load.
+if every value of its type is a value of the other's. Decimals are checked by value
+during the load instead, because Spark's arithmetic inflates their declared precision.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
+from crescando.client.inference import WIDE_SCALE
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
 
 if TYPE_CHECKING:
+    from pyspark.sql import DataFrame
     from pyspark.sql import types as spark
 
 _NAMES = {
@@ -29,6 +31,7 @@ _NAMES = {
     DataType.BYTES: "BinaryType",
     DataType.DATE: "DateType",
     DataType.TIMESTAMP: "TimestampType",
+    DataType.TIMESTAMP_NTZ: "TimestampNTZType",
 }
 """Classes of `pyspark.sql.types`; by name, since old versions lack some of those that are refused."""
 
@@ -44,14 +47,51 @@ _INSTEAD = {
     "MapType": _NESTED,
     "StructType": _NESTED,
     "VariantType": "is nested: store its text (to_json), or extract columns from it (variant_get)",
-    "TimestampNTZType": "has no zone, and is no instant: say which zone it is of "
-    "(to_utc_timestamp after cast('timestamp') in a session of UTC), or store its text",
     "TimeType": "is no column type: store microseconds as a bigint, or its text",
     "DayTimeIntervalType": "is no column type: store its microseconds as a bigint",
     "YearMonthIntervalType": "is no column type: store its months as an int",
     "CalendarIntervalType": "is no column type: store its text",
     "NullType": "has no type: cast it, as in lit(None).cast('string')",
 }
+
+
+def resolve(name: str, known: Sequence[str], owner: str) -> str:
+    """Match a column name regardless of case, as Spark does; an exact match wins.
+
+    Raises
+    ------
+    UnknownColumnError, TypeMismatchError
+        If no column matches, or several do.
+    """
+    if name in known:
+        return name
+    matches = [each for each in known if each.lower() == name.strip().lower()]
+    if not matches:
+        raise UnknownColumnError(name, owner, tuple(known))
+    if len(matches) > 1:
+        raise TypeMismatchError(
+            f"column {name!r} of {owner!r} is ambiguous: write {' or '.join(map(repr, matches))}"
+        )
+    return matches[0]
+
+
+def column_of(table: TableSchema, name: str) -> ColumnDef:
+    """Return the column that a name resolves to."""
+    return table.column(resolve(name, table.column_names, table.name))
+
+
+def columns_of(table: TableSchema, names: Iterable[str], what: str = "the column list") -> tuple[str, ...]:
+    """Return the table's spelling of each name; two names for one column are an error."""
+    resolved = tuple(column_of(table, name).name for name in names)
+    for name in resolved:
+        if resolved.count(name) > 1:
+            raise TypeMismatchError(f"{what} has two columns {name!r}; rename or drop one of them")
+    return resolved
+
+
+def numbered(df: DataFrame) -> DataFrame:
+    """Rename columns by position: ``mapInArrow`` parses names, and fails on dots and backticks."""
+    return df.toDF(*(f"c{index}" for index in range(len(df.columns))))
 
 
 def spark_type(kind: DataType) -> spark.DataType:
@@ -74,7 +114,7 @@ def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> sp
     """
     from pyspark.sql import types as spark
 
-    names = table.column_names if columns is None else tuple(columns)
+    names = table.column_names if columns is None else columns_of(table, columns)
     definitions = [table.column(name) for name in names]
     return spark.StructType(
         [spark.StructField(each.name, spark_type(each.type), each.nullable) for each in definitions]
@@ -82,7 +122,7 @@ def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> sp
 
 
 def data_type(kind: spark.DataType, column: str) -> DataType:
-    """Give the type here of a Spark type.
+    """Give the type here of a Spark type; a wide decimal is narrowed to the widest one here.
 
     Raises
     ------
@@ -92,12 +132,10 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
     name = type(kind).__name__
     if name == "DecimalType":
         precision, scale = int(kind.precision), int(kind.scale)  # type: ignore[attr-defined]
-        if precision > DIGITS_MAX or not 0 <= scale <= precision:
-            fitting = f"decimal({DIGITS_MAX},{max(0, min(scale, DIGITS_MAX))})"
-            raise TypeMismatchError(
-                f"column {column!r} is {kind.simpleString()}, and a decimal has at most {DIGITS_MAX} digits, "
-                f"none of them before the first: cast it to {fitting}, or to double or string"
-            )
+        if scale < 0:
+            precision, scale = precision - scale, 0
+        if precision > DIGITS_MAX:
+            precision, scale = DIGITS_MAX, min(scale, WIDE_SCALE)
         return DataType.decimal(precision, scale)
     if name in ("CharType", "VarcharType"):
         return DataType.STRING
@@ -146,6 +184,11 @@ def table_schema(
         if not keys:
             raise SpecError("a table needs a partition key: say partition_key, or primary_key")
         partition_key = keys[0]
+    names = [field.name for field in fields]
+    keys, partition_key = (
+        tuple(resolve(key, names, name) for key in keys),
+        resolve(partition_key, names, name),
+    )
     required = {partition_key, *keys}
     made = TableSchema(
         name,
@@ -165,17 +208,33 @@ def fits(source: DataType, target: DataType) -> bool:
     """Say whether every value of one type is a value of the other."""
     if source is target:
         return True
-    if source.is_integer and target.is_integer:
-        return _bits(source) <= _bits(target)
-    if source.is_decimal and target.is_decimal:
-        return target.scale >= source.scale and (
-            target.precision - target.scale >= source.precision - source.scale
-        )
-    return source is DataType.FLOAT32 and target is DataType.FLOAT64
+    if target.is_decimal:
+        return _fits_decimal(source, target.precision, target.scale)
+    if source.is_exact and source.scale == 0:
+        if target.is_integer:
+            return _largest(source) <= _largest(target)
+        if target.is_float:
+            return _largest(source) <= 1 << (24 if target is DataType.FLOAT32 else 53)
+    return (source, target) in ((DataType.FLOAT32, DataType.FLOAT64), (DataType.DATE, DataType.TIMESTAMP_NTZ))
 
 
-def _bits(kind: DataType) -> int:
-    return int(kind.value.removeprefix("int"))
+def _fits_decimal(source: DataType, precision: int, scale: int) -> bool:
+    return source.is_exact and source.scale <= scale and _largest(source) <= 10 ** (precision - scale)
+
+
+def _largest(kind: DataType) -> int:
+    """Return the bound on the magnitude of an exact type's values."""
+    if kind.is_decimal:
+        return int(10 ** (kind.precision - kind.scale))
+    return 1 << (int(kind.value.removeprefix("int")) - 1)
+
+
+def _is_readable_as(source: DataType, asked: spark.DataType) -> bool:
+    from pyspark.sql import types as spark
+
+    if isinstance(asked, spark.DecimalType):
+        return _fits_decimal(source, asked.precision, asked.scale)
+    return any(asked == spark_type(kind) and fits(source, kind) for kind in _NAMES)
 
 
 def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
@@ -187,9 +246,9 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
         Naming the first column that is not as in the table.
     """
     for field in asked.fields:
-        definition = table.column(field.name)
+        definition = column_of(table, field.name)
         kind = spark_type(definition.type)
-        if field.dataType != kind:
+        if not _is_readable_as(definition.type, field.dataType):
             raise TypeMismatchError(
                 f"column {field.name!r} of table {table.name!r} is {kind.simpleString()}, and the schema of "
                 f"the read says {field.dataType.simpleString()}: read it as it is, and cast it in Spark"
@@ -200,11 +259,7 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
                 f"column {field.name!r} of table {table.name!r} may be NULL, and the schema of the read says "
                 "NOT NULL: leave that out"
             )
-    names = [field.name for field in asked.fields]
-    for name in names:
-        if names.count(name) > 1:
-            raise TypeMismatchError(f"the schema of the read has two columns {name!r}")
-    return tuple(names)
+    return columns_of(table, asked.fieldNames(), "the schema of the read")
 
 
 def check_write(
@@ -231,19 +286,14 @@ def check_write(
     TypeMismatchError
         For one that is missing, too many, twice or of another type.
     """
-    names = [field.name for field in frame.fields]
-    for name in names:
-        if names.count(name) > 1:
-            raise TypeMismatchError(f"the frame has two columns {name!r}; rename or drop one of them")
+    names = columns_of(table, frame.fieldNames(), "the frame")
     keys = table.primary_key or (table.partition_key,)
     if write in ("upsert", "update", "delete") and not table.primary_key:
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, and {write} finds rows by it; insert or overwrite"
         )
     if columns is not None:
-        for name in columns:
-            table.column(name)
-        wanted = columns
+        wanted = columns_of(table, columns)
     elif write == "delete":
         wanted = keys
     elif write == "update":
@@ -266,8 +316,11 @@ def check_write(
             "give the columns that are to change"
         )
     for field in frame.fields:
-        definition, kind = table.column(field.name), data_type(field.dataType, field.name)
-        if not fits(kind, definition.type):
+        definition = column_of(table, field.name)
+        if type(field.dataType).__name__ == "NullType" and definition.nullable:
+            continue
+        kind = data_type(field.dataType, field.name)
+        if not (fits(kind, definition.type) or (kind.is_decimal and definition.type.is_exact)):
             meant = spark_type(definition.type).simpleString()
             raise TypeMismatchError(
                 f"column {field.name!r} of the frame is {field.dataType.simpleString()}, and of table "
@@ -276,18 +329,15 @@ def check_write(
     return tuple(name for name in table.column_names if name in wanted)
 
 
-def _check_names(names: list[str], wanted: tuple[str, ...], table: TableSchema, write: str) -> None:
+def _check_names(names: tuple[str, ...], wanted: tuple[str, ...], table: TableSchema, write: str) -> None:
     for name in names:
         if name not in wanted:
-            if name not in table.column_names:
-                raise UnknownColumnError(name, table.name, table.column_names)
             raise TypeMismatchError(
                 f"the frame has column {name!r}, which is not to be written ({write}): drop it"
             )
     for name in wanted:
         if name not in names:
-            near = " (names are compared with their case)" if name.lower() in map(str.lower, names) else ""
             raise TypeMismatchError(
-                f"the frame has no column {name!r}, which table {table.name!r} has{near}; add it, or name "
+                f"the frame has no column {name!r}, which table {table.name!r} has; add it, or name "
                 "the columns that are to be written in the option columns"
             )

@@ -17,14 +17,23 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.progress import PER_LEASE
 from crescando.client.tickets import LoadOutcome, LoadTicket, PartReceipt
-from crescando.errors import CrescandoError, StatementError, TypeMismatchError
+from crescando.errors import (
+    CrescandoError,
+    RefusedError,
+    StatementError,
+    TypeMismatchError,
+    UnknownTableError,
+)
+from crescando.schema import TableSchema
 from crescando.spark.connections import Place, connected
 from crescando.spark.options import WriteOptions
-from crescando.spark.types import check_write
+from crescando.spark.types import check_write, resolve, table_schema
 from crescando.types import NAMELESS
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
+
+    from crescando.client.store import Store
 
 _ATTEMPT_BITS = (1 << 31) - 1
 
@@ -67,8 +76,7 @@ def begin(
         Before anything is sent, if the frame does not fit.
     """
     with connected(options.place, options.timeout_s) as store:
-        table = store.table_nowait(options.table).result(options.timeout_s).schema
-        columns = check_write(frame, table, options.write, options.columns)
+        columns = check_write(frame, _target(store, options, frame), options.write, options.columns)
         return store.begin_load(
             options.table,
             job=options.job or job or f"{NAMELESS}spark-{uuid.uuid4()}",
@@ -79,6 +87,27 @@ def begin(
             lease_s=options.lease_s,
             timeout_s=options.timeout_s,
         ).ticket
+
+
+def _target(store: Store[Any], options: WriteOptions, frame: StructType) -> TableSchema:
+    """Return the schema of the table to write to, creating the table if the options ask for that."""
+    try:
+        return store.table_nowait(options.table).result(options.timeout_s).schema
+    except UnknownTableError:
+        if not options.create_table:
+            raise
+    schema = table_schema(
+        options.table, frame, primary_key=options.primary_key, partition_key=options.partition_key
+    )
+    # A write that cannot start must not leave a table behind.
+    check_write(frame, schema, options.write, options.columns)
+    try:
+        return store.create_table(schema, timeout_s=options.timeout_s).schema
+    except RefusedError:
+        # A concurrent job may have created it.
+        with suppress(UnknownTableError):
+            return store.table_nowait(options.table).result(options.timeout_s).schema
+        raise
 
 
 def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: float | None) -> Staged:
@@ -105,7 +134,8 @@ def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: f
         try:
             with store.stage(ticket, partition, attempt) as part:
                 for batch in remaining:
-                    part.write(batch, timeout_s)
+                    names = [resolve(name, ticket.columns, ticket.table) for name in batch.schema.names]
+                    part.write(batch.rename_columns(names), timeout_s)
                 return Staged(partition, part.finish(timeout_s).encode())
         except StatementError as error:
             fault = str(error)

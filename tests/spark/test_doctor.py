@@ -63,7 +63,7 @@ def test_packages_that_do_not_fit_are_told(
     finding = found(package)
     assert finding.grade == grade
     assert text in finding.text
-    assert "install crescando[spark]" in finding.mend
+    assert "install the spark extra" in finding.mend
 
 
 def test_without_java_nothing_of_spark_works(
@@ -104,7 +104,7 @@ def test_a_python_of_workers_that_does_not_know_us_is_told(
 def test_settings_of_a_file_that_are_not_best_are_told(
     monkeypatch: pytest.MonkeyPatch, tmp_path: Path
 ) -> None:
-    name = "spark.sql.python.filterPushdown.enabled"
+    name = "spark.python.worker.reuse"
     (tmp_path / "spark-defaults.conf").write_text(f"# none\n\n{name}   false\nspark.ui.enabled true\n")
     monkeypatch.setenv("SPARK_CONF_DIR", str(tmp_path))
     assert (found("settings").grade, f"sets {name} to false" in found("settings").text) == ("warning", True)

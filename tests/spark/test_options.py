@@ -86,6 +86,10 @@ def test_what_is_missing_is_named(missing: str) -> None:
     [
         ({"write": "insrt"}, False, "did you mean 'insert'"),
         ({"where": "id > 5"}, False, "option 'where' is not one of a write"),
+        ({"create_table": "yes"}, False, "is one of true, false"),
+        ({"create_table": "true"}, False, "needs the option primary_key or partition_key"),
+        ({"primary_key": "id"}, False, "set create_table=true"),
+        ({"create_table": "true", "primary_key": "id", "write": "delete"}, False, "adds no rows"),
         ({"rule": "skip"}, False, "option rule is one of fail, keep, replace"),
         ({"write": "upsert", "rule": "keep"}, False, "option rule goes with write 'insert'"),
         ({}, True, "confirm it by the option confirm_overwrite='flights'"),
@@ -99,3 +103,8 @@ def test_a_write_that_is_told_nonsense_says_so(extra: dict[str, str], overwrites
     with pytest.raises(SpecError, match=text) as told:
         write_options({**NEEDED, **extra}, overwrites=overwrites)
     assert "\n" not in str(told.value)
+
+
+def test_column_names_may_be_quoted():
+    options = read_options({**NEEDED, "columns": "dep time , `a,b` ,` c``d`"})
+    assert options.columns == ("dep time", "a,b", " c`d")

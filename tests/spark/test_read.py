@@ -1,14 +1,17 @@
-"""Reads: what is there, all of it, at one position; filters pushed or not."""
+"""Reads: what is there, all of it, at one position."""
 
 from __future__ import annotations
 
 import datetime
+import random
 import threading
 import time
+from collections import Counter
 from decimal import Decimal
 from typing import TYPE_CHECKING, Any
 
 import pytest
+from pyarrow import parquet
 from pyspark.errors import AnalysisException, PySparkException
 from pyspark.sql import functions as F  # noqa: N812
 
@@ -86,7 +89,7 @@ MOMENT = datetime.datetime(2024, 3, 31, 2, 0, tzinfo=datetime.UTC)
 
 
 def conditions() -> list[Column]:
-    """Of every kind that is taken, and some that are left; made where there is a session."""
+    """Filters of every kind that Spark offers to a source; they need an active session."""
     return [
         F.col("medium") > 5,
         ~(F.col("medium") > 5),
@@ -105,6 +108,7 @@ def conditions() -> list[Column]:
         F.col("double") > 1e308,
         F.col("double") != 2.0,
         F.col("day") == datetime.date(2024, 4, 1),
+        F.expr("day > DATE'1582-10-10'"),
         F.col("raw") > b"\x05",
         F.col("moment") >= F.lit(MOMENT),
         (F.col("moment") < F.lit(MOMENT)) & F.col("flag") & F.col("medium").isNotNull(),
@@ -112,28 +116,54 @@ def conditions() -> list[Column]:
     ]
 
 
-def test_filters_select_the_same_rows_pushed_or_not(
-    spark: SparkSession, at: dict[str, str], table: str
-) -> None:
-    """All conditions in one query each way: which of them each row is selected by."""
-    frames: dict[str, set[tuple[int, int]]] = {}
-    for setting in ("true", "false"):
-        spark.conf.set(PUSHDOWN, setting)
-        try:
-            every = [
-                read(spark, at, table).where(condition).select(F.lit(number).alias("condition"), "id")
-                for number, condition in enumerate(conditions())
-            ]
-            union = every[0]
-            for each in every[1:]:
-                union = union.union(each)
-            frames[setting] = {(row["condition"], row["id"]) for row in union.collect()}
-            plan = every[0]._jdf.queryExecution().executedPlan().toString()
-            assert ("Filter (" in plan) == (setting == "false"), plan
-        finally:
-            spark.conf.set(PUSHDOWN, "true")
-    assert frames["true"] == frames["false"]
-    assert {condition for condition, _ in frames["true"]} == set(range(len(conditions())))
+QUERIES = [
+    lambda df, a, b: df.where(a).select("id", "name"),
+    lambda df, a, b: df.groupBy().count(),
+    lambda df, a, b: df.select("price", "id"),
+    lambda df, a, b: df.where(a).limit(2).groupBy().count(),
+    lambda df, a, b: df.where(a).union(df.where(b)).union(df).select("id"),
+    lambda df, a, b: df.where(a).select("id").join(df.where(b).select("id", "tiny"), "id", "full"),
+    lambda df, a, b: df.select("id").exceptAll(df.where(a & b).select("id")),
+]
+
+
+@pytest.mark.parametrize(("seed", "source"), list(enumerate(["format", "pushdown", "extract"])))
+def test_random_queries_on_one_frame_match_parquet(spark, at, store, tmp_path, seed, source):
+    """Neither earlier queries nor later writes change what a frame returns."""
+    rng = random.Random(seed)
+    changing = store.create_table(every_type(fresh("reused")))
+    changing.insert(hard_rows()).result()
+    parquet.write_table(changing.select(NAMES).to_arrow(), tmp_path / "rows.parquet")
+    reference = spark.read.option("datetimeRebaseMode", "CORRECTED").parquet(str(tmp_path))
+    # Parquet's statistics omit NaN, so its own pushdown would skip matching rows.
+    settings = {PUSHDOWN: source == "pushdown", "spark.sql.parquet.filterPushdown": False}
+    for name, value in settings.items():
+        spark.conf.set(name, value)
+    try:
+        frame = extract(spark, changing.name, **at) if source == "extract" else read(spark, at, changing.name)
+        for step, query in enumerate([QUERIES[0], *rng.sample(QUERIES, len(QUERIES))]):
+            a, b = rng.sample(conditions(), 2)
+            found, wanted = (Counter(query(df, a, b).collect()) for df in (frame, reference))
+            assert found == wanted, (step, a, b)
+            changing.delete(col("id") == step).result()
+    finally:
+        for name in settings:
+            spark.conf.unset(name)
+
+
+def test_a_catalog_table_reads_current_rows_and_is_never_written_by_accident(spark, at, store):
+    source = store.create_table(keyed(fresh("declared")))
+    source.insert([{"id": number} for number in range(5)]).result()
+    name, options = source.name, {**at, "table": source.name}
+    clause = ", ".join(f"'{key}' = '{value}'" for key, value in options.items())
+    spark.sql(f"CREATE TABLE {name} USING crescando OPTIONS ({clause}, WHERE 'id > 0') COMMENT 'c'")
+    assert spark.table(name).count() == 4
+    spark.sql(f"INSERT INTO {name} WITH ({clause}) VALUES (7, 1, 'x')")
+    assert spark.sql(f"SELECT count(*), max(id) FROM {name}").first() == (5, 7)
+    with pytest.raises(PySparkException, match="a write needs the option table"):
+        spark.sql(f"CREATE TABLE copied USING crescando OPTIONS (table 'other') AS SELECT * FROM {name}")
+    spark.sql(f"DROP TABLE {name}")
+    assert source.count() == 6
 
 
 def test_an_extract_during_writes_equals_one_position(
@@ -180,7 +210,9 @@ def test_a_frame_that_is_used_after_its_lease_says_so(
     frame = extract(spark, table, lease_s=0.2, **at)
     time.sleep(0.5)
 
-    with pytest.raises(PySparkException, match="the pinned snapshot is over"):
+    with pytest.raises(
+        PySparkException, match=r"the pinned snapshot is over.*call load\(\) or extract\(\) again"
+    ):
         frame.collect()
 
 

@@ -62,14 +62,11 @@ REFUSED = [
     (spark.ArrayType(spark.LongType()), "explode"),
     (spark.MapType(spark.StringType(), spark.LongType()), "to_json"),
     (spark.StructType([spark.StructField("a", spark.LongType())]), r"select\('x\.\*'\)"),
-    (spark.TimestampNTZType(), "has no zone"),
     (spark.DayTimeIntervalType(), "microseconds as a bigint"),
     (spark.YearMonthIntervalType(), "months as an int"),
     (spark.NullType(), r"lit\(None\)\.cast"),
     (spark.VariantType(), "variant_get"),
     (spark.TimeType(), "microseconds as a bigint"),
-    (spark.DecimalType(19, 2), r"cast it to decimal\(18,2\)"),
-    (spark.DecimalType(38, 38), r"cast it to decimal\(18,18\)"),
     (spark.StringType("UTF8_LCASE"), "UTF8_BINARY"),
 ]
 
@@ -90,15 +87,17 @@ def test_a_type_fits_another_if_all_of_its_values_do() -> None:
     """Against the values themselves: the widest of each type, and the finest."""
     numbers = [kind for kind in ALL if kind.is_exact]
     for source, target in product(numbers, numbers):
-        if source.is_integer != target.is_integer:
-            assert not fits(source, target)
-            continue
         assert fits(source, target) == (
             _largest(source) <= _largest(target) and source.scale <= target.scale
         ), (source, target)
     assert fits(DataType.FLOAT32, DataType.FLOAT64)
     assert not fits(DataType.FLOAT64, DataType.FLOAT32)
-    assert not fits(DataType.INT32, DataType.FLOAT64)
+    assert fits(DataType.INT32, DataType.FLOAT64)
+    assert not fits(DataType.INT32, DataType.FLOAT32)
+    assert not fits(DataType.INT64, DataType.FLOAT64)
+    assert not fits(DataType.decimal(3, 1), DataType.FLOAT64)
+    assert not fits(DataType.TIMESTAMP_NTZ, DataType.TIMESTAMP)
+    assert fits(DataType.DATE, DataType.TIMESTAMP_NTZ)
     assert not fits(DataType.DATE, DataType.TIMESTAMP)
 
 
@@ -135,9 +134,9 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
     [
         ({**GOOD, "orign": "string"}, "insert", None, UnknownColumnError, "did you mean 'origin'"),
         ({"id": "int"}, "insert", None, TypeMismatchError, "the frame has no column 'origin'"),
-        ({"id": "int", "ORIGIN": "string"}, "insert", None, UnknownColumnError, "'ORIGIN'"),
+        ({**GOOD, "ORIGIN": "string"}, "insert", None, TypeMismatchError, "two columns 'origin'"),
         ({**GOOD, "seats": "double"}, "insert", None, TypeMismatchError, r"col\('seats'\)\.cast\('bigint'\)"),
-        ({**GOOD, "seats": "decimal(9,0)"}, "insert", None, TypeMismatchError, "it is bigint"),
+        ({**GOOD, "seats": "void"}, "insert", None, TypeMismatchError, "has no type"),
         (
             {**GOOD, "id": "long"},
             "insert",
@@ -152,7 +151,7 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
             TypeMismatchError,
             "is nested",
         ),
-        ({**GOOD, "origin": "timestamp_ntz"}, "insert", None, TypeMismatchError, "has no zone"),
+        ({**GOOD, "origin": "timestamp_ntz"}, "insert", None, TypeMismatchError, "it is string"),
         ({"origin": "string"}, "update", None, TypeMismatchError, "no column 'id'"),
         ({"id": "int"}, "update", None, TypeMismatchError, "nothing to update"),
         (GOOD, "delete", None, TypeMismatchError, "'origin', which is not to be written"),
@@ -221,3 +220,15 @@ def test_a_table_is_made_for_a_frame() -> None:
         table_schema("flights", frame(**GOOD))
     with pytest.raises(UnknownColumnError):
         table_schema("flights", frame(**GOOD), primary_key="idd")
+
+
+def test_a_wide_decimal_keeps_room_for_its_integer_digits():
+    for wide, narrow in {(19, 2): 2, (38, 0): 0, (38, 18): 9}.items():
+        assert data_type(spark.DecimalType(*wide), "x") is DataType.decimal(18, narrow)
+
+
+def test_names_match_in_any_case_and_an_exact_match_wins():
+    table = table_schema("t", frame(id="int", ab="int", AB="int"), primary_key="ID")
+    assert check_write(frame(Id="int", AB="int"), table, "update", None) == ("id", "AB")
+    with pytest.raises(TypeMismatchError, match="ambiguous: write 'ab' or 'AB'"):
+        check_read(frame(Ab="int"), table)

@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import datetime
 import threading
+from decimal import Decimal
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
@@ -22,7 +24,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.spark import load, update_from
+from crescando.spark import extract, load, lookup, update_from
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
@@ -263,3 +265,34 @@ def test_rows_are_written_from_for_each_batch(
     assert outcomes == [False, True]
     assert there(table) == rows(30)
     assert table.count(col("amount") == 0) == 30
+
+
+def test_a_missing_table_is_created_and_takes_every_value_that_fits(spark, at, store):
+    name, odd = fresh("created"), "`a.b, ``c```"
+    # Clocks in New York skipped this time.
+    wall = datetime.datetime(2024, 3, 10, 2, 30)
+
+    def row(key, price, ratio):
+        return spark.sql(f"SELECT TIMESTAMP_NTZ'{wall}' AS Wall, {key}, {price}, {ratio} AS {odd}")
+
+    spark.conf.set("spark.sql.session.timeZone", "America/New_York")
+    try:
+        first = row("1L AS id", "12.5::decimal(38,18) AS price", "0.5D")
+        writer = first.write.format("crescando").mode("append")
+        writer.save(**at, table=name, create_table=True, primary_key="ID, wall, price")
+        load(
+            row("2::decimal(38,0) AS ID", "3 AS PRICE", "4"), name, create_table=True, primary_key="id", **at
+        )
+        load(row("3Y AS Id", "0.25 AS price", "NULL"), name, **at)
+        for unfit in ("0.0000000001", "1e12"):
+            with pytest.raises(TypeMismatchError, match=r"nothing was written.*'price'"):
+                load(row("4 AS id", f"{unfit}::decimal(38,18) AS price", "1"), name, **at)
+        wanted = [(wall, 1, Decimal("12.5"), 0.5), (wall, 2, 3, 4.0), (wall, 3, Decimal("0.25"), None)]
+        assert store.table(name).schema.primary_key == ("id", "Wall", "price")
+        assert sorted(extract(spark, name, **at).collect()) == wanted
+        wider = f"WALL timestamp_ntz, ID decimal(19,0), Price decimal(38,18), {odd} double"
+        assert sorted(spark.read.format("crescando").schema(wider).load(**at, table=name).collect()) == wanted
+        found = lookup(first, name, ["ID", "WALL", "Price"], columns={"A.B, `C`": "found"}, **at)
+        assert found.collect() == [(*wanted[0], 0.5)]
+    finally:
+        spark.conf.set("spark.sql.session.timeZone", "UTC")

@@ -134,18 +134,11 @@ def test_instants_and_days_come_back_as_they_were(
         load(frame, table, write="upsert", **at)
         of_it = f"combination = {number}"
 
-        def read(pushes: bool) -> set[tuple[int, int, datetime.date]]:
-            spark.conf.set("spark.sql.python.filterPushdown.enabled", str(pushes).lower())
-            try:
-                reader = spark.read.format("crescando").options(**at, table=table, where=of_it)
-                after = reader.load().where(f"moment >= '{WALL}' and day = '2024-03-31'")
-                rows = after.select("micros", F.unix_micros("moment").alias("moment"), "day").collect()
-                return {(row["micros"], row["moment"], row["day"]) for row in rows}
-            finally:
-                spark.conf.set("spark.sql.python.filterPushdown.enabled", "true")
-
+        reader = spark.read.format("crescando").options(**at, table=table, where=of_it)
+        after = reader.load().where(f"moment >= '{WALL}' and day = '2024-03-31'")
+        rows = after.select("micros", F.unix_micros("moment"), "day").collect()
         day = datetime.date(2024, 3, 31)
-        assert read(pushes=True) == read(pushes=False) == {(each, each, day) for each in wanted}
+        assert set(map(tuple, rows)) == {(each, each, day) for each in wanted}
         extracted = extract(spark, table, of_it, **at).select(F.unix_micros("moment").alias("moment"))
         assert sorted(row["moment"] for row in extracted.collect()) == INSTANTS
     kept = store.table(table).select(["micros", "moment"], of_it).rows()

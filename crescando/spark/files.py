@@ -1,0 +1,81 @@
+"""Spark's per-application directory: files shipped with ``--files``, and state shared on the driver's host.
+
+Spark plans each query in a separate Python process on the driver's host. The directory is the only
+thing those processes have in common, and Spark removes it when the application ends.
+"""
+
+from __future__ import annotations
+
+import os
+import pickle
+import tempfile
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+from typing import Any, TypeVar
+
+T = TypeVar("T")
+
+_STATE = ".crescando"
+
+
+def _roots() -> tuple[Path, ...]:
+    """Return the directories that receive shipped files, the application's last; none outside Spark."""
+    try:
+        from pyspark import SparkContext, SparkFiles
+    except ImportError:  # A Spark Connect client has neither.
+        return ()
+    if not SparkFiles._is_running_on_worker and SparkContext._active_spark_context is None:
+        return ()
+    root = Path(SparkFiles.getRootDirectory()).absolute()
+    # A session with isolated artifacts has a subdirectory of its own.
+    is_isolated = root.name == os.environ.get("SPARK_JOB_ARTIFACT_UUID")
+    return (root, root.parent) if is_isolated or root.parent.name.startswith("userFiles-") else (root,)
+
+
+def shipped_name(path: str) -> str | None:
+    """Return the name under which Spark may have shipped a path: a relative one, or ``SparkFiles.get``'s."""
+    given = Path(path)
+    if given.is_absolute():
+        return next((str(given.relative_to(root)) for root in _roots() if root in given.parents), None)
+    return path if given.parts and ".." not in given.parts else None
+
+
+def shipped_certificate(name: str) -> Path | None:
+    """Return this host's copy of a shipped certificate, if there is one."""
+    for root in _roots():
+        path = root / name
+        if path.exists():
+            if path.is_file() and not path.is_symlink():
+                # Executors download files with default permissions. If this fails, connecting reports it.
+                with suppress(OSError):
+                    path.chmod(0o600)
+            return path
+    return None
+
+
+def recall(key: str) -> Any:
+    """Return the value that `once` stored under a key, or None."""
+    roots = _roots()
+    try:
+        return pickle.loads((roots[-1] / _STATE / key).read_bytes()) if roots else None
+    except FileNotFoundError:
+        return None
+
+
+def once(key: str, compute: Callable[[], T]) -> T:
+    """Return the first value that any process on the driver's host computed for a key."""
+    roots = _roots()
+    if not roots:
+        return compute()
+    path = roots[-1] / _STATE / key
+    if not path.exists():
+        path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+        with tempfile.NamedTemporaryFile(dir=path.parent) as draft:
+            pickle.dump(compute(), draft)
+            draft.flush()
+            # Unlike a rename, a link never replaces the value of a concurrent planner.
+            with suppress(FileExistsError):
+                os.link(draft.name, path)
+    value: T = recall(key)
+    return value
