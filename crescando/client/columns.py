@@ -129,7 +129,7 @@ def _integers(values: list[Any], definition: ColumnDef) -> NDArray[Any]:
         wide = np.array(values, np.int64)
     except OverflowError:
         wide = np.array(_fitted(values, definition, False), np.int64)  # Reports the row.
-    return _narrowed(wide, definition)
+    return wide if definition.type is DataType.INT64 else _narrowed(wide, definition)
 
 
 def _narrowed(wide: NDArray[Any], definition: ColumnDef, valid: Mask | None = None) -> NDArray[Any]:

@@ -59,7 +59,8 @@ def split_columns(
         import pyarrow as pa
 
         with _reading(f"the {type(rows).__name__}", "pass a table or a stream of record batches"):
-            table = pa.table(rows)
+            # pa.table() would re-export a table, which crashes pyarrow 18 on some string views.
+            table = rows if isinstance(rows, (pa.Table, pa.RecordBatch)) else pa.table(rows)
         return _unique(zip(table.column_names, table.columns, strict=True))
     if isinstance(rows, (str, bytes)) or not isinstance(rows, Iterable):
         raise TypeMismatchError(
@@ -250,13 +251,16 @@ def _from_pandas(values: Any, keeps_nan: bool) -> Any:
                 return [None if code < 0 else categories[code] for code in codes.tolist()]
             categories = pa.array(categories, pa.large_string())
         return categories.take(pa.array(codes, mask=codes < 0))
-    if hasattr(array, "__arrow_array__") or isinstance(array.dtype, pd.DatetimeTZDtype):
+    if isinstance(array.dtype, pd.DatetimeTZDtype):
+        return pa.array(array.tz_convert("UTC"))  # Arrow cannot name every zone.
+    if hasattr(array, "__arrow_array__"):
         return pa.array(array)
     plain = np.asarray(array)
     if plain.dtype.kind in "biufmM":
         return pa.array(plain.astype(plain.dtype.newbyteorder("="), copy=False), from_pandas=not keeps_nan)
     # Arrow's inference would coerce mixed objects, for example a datetime among dates to its day.
-    return np.where(pd.isna(plain), np.array(None), plain).tolist()
+    missing = pd.isna(plain)
+    return (np.where(missing, np.array(None), plain) if missing.any() else plain).tolist()
 
 
 def _plain_arrow(values: Any) -> Any:
