@@ -82,6 +82,11 @@ def strpos(string: Operand, substring: Operand) -> Expr:
     return call("strpos", string, substring)
 
 
+def substr(string: Operand, start: Operand, count: Operand = None) -> Expr:
+    """Return `count` characters from position `start`, counting from 1; by default, the rest."""
+    return call("substr", string, start) if count is None else call("substr", string, start, count)
+
+
 def left(string: Operand, n: Operand) -> Expr:
     """Return the first `n` characters; if `n` is negative, all but the last ``-n``."""
     return call("left", string, n)
@@ -175,6 +180,16 @@ def greatest(value: Operand, *others: Operand) -> Expr:
 def least(value: Operand, *others: Operand) -> Expr:
     """Return the smallest value, ignoring NULLs."""
     return call("least", value, *others)
+
+
+def now() -> Expr:
+    """Return the current timestamp by the client's clock."""
+    return call("current_timestamp")
+
+
+def current_date() -> Expr:
+    """Return the current date in UTC by the client's clock."""
+    return call("current_date")
 
 
 def add_months(value: Operand, months: Operand) -> Expr:

@@ -95,7 +95,6 @@ class Operator:
     arity: tuple[int, int]
     typing: Callable[[str, Types], DataType]
     wanted: tuple[DataType | None, ...] = ()
-    projection_only = False
 
 
 def is_comparable(left: DataType, right: DataType) -> bool:

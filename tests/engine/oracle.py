@@ -381,9 +381,17 @@ def cast(value: Any, source: DataType, target: DataType) -> Any:
         return value
     if source is DataType.STRING:
         return parse(value, target)
+    if source.is_timestamp and target.is_timestamp:
+        return value
+    if target is DataType.STRING and source is DataType.DATE:
+        return str(date.fromordinal(value + EPOCH_DAY))
+    if target is DataType.STRING and source.is_timestamp:
+        moment = EPOCH + timedelta(microseconds=value)
+        fraction = f".{moment.microsecond:06}".rstrip(".0")
+        return str(moment)[:19] + fraction + "+00" * (source is DataType.TIMESTAMP)
     if target is DataType.STRING:
         return str(value) if source.is_integer else f"{decimal.Decimal(value).scaleb(-source.scale):f}"
-    if target is DataType.TIMESTAMP:
+    if target.is_timestamp:
         return value * 86_400_000_000
     if target is DataType.DATE:
         return value // 86_400_000_000
@@ -448,9 +456,11 @@ def parse(text: str, target: DataType) -> Any:
                 return bad
             return date.fromisoformat(text).toordinal() - EPOCH_DAY
         day, clock = r"[0-9]{4}-[0-9]{2}-[0-9]{2}", r"[0-9]{2}:[0-9]{2}(:[0-9]{2}(\.[0-9]{1,6})?)?"
-        if not re.fullmatch(f"{day}[T ]{clock}(Z|[+-][0-9]{{2}}:[0-9]{{2}})", text):
+        zone = "(Z|[+-][0-9]{2}(:[0-9]{2})?)?" if target is DataType.TIMESTAMP else ""
+        if not re.fullmatch(f"{day}([T ]{clock}{zone})?", text):
             return bad
-        return (datetime.fromisoformat(text) - EPOCH) // timedelta(microseconds=1)
+        moment = datetime.fromisoformat(text)
+        return (moment.replace(tzinfo=moment.tzinfo or UTC) - EPOCH) // timedelta(microseconds=1)
     except ValueError:
         return bad
 
@@ -622,7 +632,7 @@ class Oracle:
             return convert(number(value, kind), column.type)
         if column.type is DataType.DATE and not in_calendar(value):
             return ERR[Cause.OUT_OF_RANGE]
-        if column.type is DataType.TIMESTAMP and not in_calendar(value // 86_400_000_000):
+        if column.type.is_timestamp and not in_calendar(value // 86_400_000_000):
             return ERR[Cause.OUT_OF_RANGE]
         return value
 

@@ -49,9 +49,15 @@ def test_unary_integers_keep_their_type(op: str, kind: DataType) -> None:
     bounds = np.iinfo(kind.value)
     for value in (bounds.min, bounds.min + 1, -1, 0, bounds.max):
         data, errors = UNARY[op](np.array([value], kind.value))
-        results = {"neg": -value, "abs": abs(value), "floor": value}
+        results = {
+            "neg": -value,
+            "abs": abs(value),
+            "floor": value,
+            "ceil": value,
+            "sign": (value > 0) - (value < 0),
+        }
         agree(data[0].item(), errors, oracle.bounded(results[op], kind))
-        assert data.dtype == np.dtype(kind.value)
+        assert data.dtype == np.dtype("int64" if op == "sign" else kind.value)
 
 
 @pytest.mark.parametrize(

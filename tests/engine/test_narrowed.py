@@ -15,7 +15,14 @@ from crescando.engine.statement import PHYSICAL
 from crescando.schema import DataType
 
 CAPACITY = 60
-KINDS = (DataType.INT16, DataType.INT32, DataType.INT64, DataType.DATE, DataType.TIMESTAMP)
+KINDS = (
+    DataType.INT16,
+    DataType.INT32,
+    DataType.INT64,
+    DataType.DATE,
+    DataType.TIMESTAMP,
+    DataType.TIMESTAMP_NTZ,
+)
 STEPS = (1, 50, 1_000, 1_000_000, 60_000_000)
 
 

@@ -16,7 +16,15 @@ from tests.engine.compiled import compiled_module
 from tests.engine.workbench import Bench
 
 N = 300
-KINDS = [DataType.INT8, DataType.INT64, DataType.DATE, DataType.TIMESTAMP, DataType.FLOAT64, DataType.FLOAT32]
+KINDS = [
+    DataType.INT8,
+    DataType.INT64,
+    DataType.DATE,
+    DataType.TIMESTAMP,
+    DataType.TIMESTAMP_NTZ,
+    DataType.FLOAT64,
+    DataType.FLOAT32,
+]
 PARTITIONS = [HashPartition(), HashPartition(salt=9), RangePartition(-50, 90)]
 
 

@@ -34,6 +34,7 @@ SAMPLES: dict[DataType, list[Any]] = {
     FLOAT64: [-0.0, 0.5, 1.0, 2.0**53, 2.0**63, math.inf, -math.inf, math.nan],
     STRING: ["", "\0", "a", "a\0", "\0a", "b", "\U0001d11e", "é"],
     DataType.DATE: [-1, 0, 18_321],
+    DataType.TIMESTAMP_NTZ: [-1, 0, 1_577_836_800_000_000],
     DataType.TIMESTAMP: [-1, 0, 1_577_836_800_000_000],
 }
 

@@ -1,0 +1,33 @@
+"""Large arrays work where the platform lacks or refuses a memory mapping feature."""
+
+import errno
+import mmap
+from types import SimpleNamespace
+
+import numpy as np
+import pytest
+
+from crescando.engine import pages
+
+
+def refuse(*args, **options):
+    raise OSError(errno.EINVAL, "Invalid argument")
+
+
+class WithoutAdvice(bytearray):
+    def __init__(self, descriptor, length, access):
+        super().__init__(length)
+
+
+class RefusingAdvice(WithoutAdvice):
+    madvise = refuse
+
+
+@pytest.mark.parametrize("flags", [{}, {"MADV_HUGEPAGE": 14}])
+@pytest.mark.parametrize("mapping", [WithoutAdvice, RefusingAdvice, refuse])
+def test_array_is_usable(monkeypatch, mapping, flags):
+    monkeypatch.setattr(pages, "mmap", SimpleNamespace(mmap=mapping, ACCESS_COPY=mmap.ACCESS_COPY, **flags))
+    n = 1 << 21
+    array = pages.fresh_array(n, np.dtype(np.int64), n)
+    array[:] = 3
+    assert array.sum() == 3 * n
