@@ -167,7 +167,7 @@ def normalise(value: object) -> Constant:
             raise TypeMismatchError(f"a {type(value).__name__} is not a value of any column type; {fix}")
     raise TypeMismatchError(
         f"a {type(value).__name__} is not a value of any column type; "
-        "use None, bool, int, float, Decimal, str, bytes, UUID, date or datetime"
+        "use None, bool, int, float, Decimal, str, bytes, UUID, date, or datetime with a zone or without"
     )
 
 

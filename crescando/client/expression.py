@@ -8,11 +8,13 @@ tree never evaluates anything, so whatever would need a truth value (``and``,
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+import datetime as dt
+from collections.abc import Iterable, Sequence
 from decimal import Decimal
 from typing import Any, ClassVar, NoReturn
 
 from crescando.client.constant import Constant, Numeral, normalise
+from crescando.engine.functions import EXTRACT_FIELDS, TRUNC_UNITS
 from crescando.engine.validate import NODES_MAX
 from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DataType
@@ -22,6 +24,9 @@ DEPTH_MAX = 150
 
 SIZE_MAX = NODES_MAX
 """Larger trees are refused when built: one that holds itself twice, forty times over, would never end."""
+
+INTERVAL = "interval_"
+"""Prefix of the calls that build intervals; alone, the sum of its arguments."""
 
 Operand = Any
 """An `Expr`, or a Python or NumPy scalar that becomes a literal."""
@@ -172,9 +177,21 @@ class Expr:
         """Test ``low <= self <= high``, both ends included."""
         return connect("and", call(">=", self, low), call("<=", self, high))
 
-    def like(self, pattern: str | Placeholder) -> Expr:
-        """Match text, case-sensitively; ``%`` is any text and ``_`` any one character."""
-        return call("like", self, pattern)
+    def like(self, pattern: str | Expr, escape: str | None = None) -> Expr:
+        """Match a pattern: ``%`` is any string and ``_`` any character, unless `escape` precedes it."""
+        return call("like", self, pattern, *(() if escape is None else (escape,)))
+
+    def ilike(self, pattern: str | Expr, escape: str | None = None) -> Expr:
+        """Match a pattern as `like` does, ignoring case."""
+        return call("ilike", self, pattern, *(() if escape is None else (escape,)))
+
+    def is_distinct_from(self, other: Operand) -> Expr:
+        """Test inequality, treating NULL as an ordinary value."""
+        return ~self.is_not_distinct_from(other)
+
+    def is_not_distinct_from(self, other: Operand) -> Expr:
+        """Test equality, treating NULL as an ordinary value."""
+        return call("=", self, other).is_true() | (self.is_null() & lit(other).is_null())
 
     def is_null(self) -> Expr:
         """Test for NULL (``== None`` is unknown for every row, as in SQL)."""
@@ -226,16 +243,16 @@ class Expr:
         return call("floor", self)
 
     def round(self, digits: int | None = None) -> Expr:
-        """Round to `digits` decimal places; only in selected columns, not in predicates or SET."""
+        """Round to `digits` decimal places."""
         return call("round", self) if digits is None else call("round", self, digits)
 
     def trunc(self, unit: str) -> Expr:
-        """Cut a date or timestamp down to the start of its year, month, day, hour or minute."""
-        return call(f"trunc_{_unit(unit, _TRUNC_UNITS)}", self)
+        """Truncate a date or timestamp to its year, quarter, month, week, day, hour, minute or second."""
+        return call(f"trunc_{_unit(unit, TRUNC_UNITS)}", self)
 
     def extract(self, unit: str) -> Expr:
-        """Give the year, month, day, hour, minute, second or dow (0 is Sunday) as an integer."""
-        return call(f"extract_{_unit(unit, _EXTRACT_UNITS)}", self)
+        """Return a field: a unit of `trunc`, dow (0 is Sunday), isodow, doy, isoyear or epoch."""
+        return call(f"extract_{_unit(unit, EXTRACT_FIELDS)}", self)
 
     # Output.
     def alias(self, name: str) -> Aliased:
@@ -249,10 +266,6 @@ class Expr:
     def asc(self) -> Ordering:
         """Order by this expression, least first (NULL first)."""
         return Ordering(self, False)
-
-
-_TRUNC_UNITS = ("year", "month", "day", "hour", "minute")
-_EXTRACT_UNITS = ("year", "month", "day", "hour", "minute", "second", "dow")
 
 
 def _unit(unit: str, known: tuple[str, ...]) -> str:
@@ -274,6 +287,29 @@ class ColumnName(Expr):
 
     def __repr__(self) -> str:
         return f"col({self.name!r})"
+
+
+class Identifier(ColumnName):
+    """An unquoted name, which matches a column in any case."""
+
+    __slots__ = ()
+
+
+def resolve(column: ColumnName, names: Sequence[str]) -> str:
+    """Return the one of `names` that a column reference means, or its own name if none matches.
+
+    Raises
+    ------
+    PredicateError
+        If an unquoted name matches several, and none exactly.
+    """
+    name = column.name
+    if not isinstance(column, Identifier) or name in names:
+        return name
+    matches = [each for each in dict.fromkeys(names) if each.lower() == name.lower()]
+    if len(matches) > 1:
+        raise PredicateError(f"the name {name!r} is ambiguous; write {' or '.join(map(repr, matches))}")
+    return matches[0] if matches else name
 
 
 class Literal(Expr):
@@ -380,14 +416,32 @@ class Aliased(Expr):
 class Ordering:
     """One item of ORDER BY."""
 
-    __slots__ = ("is_descending", "term")
+    __slots__ = ("are_nulls_first", "is_descending", "term")
 
-    def __init__(self, term: Expr, is_descending: bool) -> None:
+    def __init__(self, term: Expr, is_descending: bool, are_nulls_first: bool | None = None) -> None:
         self.term = term
         self.is_descending = is_descending
+        self.are_nulls_first = not is_descending if are_nulls_first is None else are_nulls_first
+
+    def nulls_first(self) -> Ordering:
+        """Sort NULL before all values."""
+        return Ordering(self.term, self.is_descending, True)
+
+    def nulls_last(self) -> Ordering:
+        """Sort NULL after all values."""
+        return Ordering(self.term, self.is_descending, False)
+
+    def sort_keys(self, term: Expr) -> list[tuple[Expr, bool]]:
+        """Return the (key, is descending) pairs that order `term` this way when NULL sorts lowest."""
+        key = (term, self.is_descending)
+        is_default = self.are_nulls_first != self.is_descending
+        return [key] if is_default else [(term.is_null(), self.is_descending), key]
 
     def __repr__(self) -> str:
-        return f"{_wrapped(self.term)}.{'desc' if self.is_descending else 'asc'}()"
+        text = f"{_wrapped(self.term)}.{'desc' if self.is_descending else 'asc'}()"
+        if self.are_nulls_first == self.is_descending:
+            text += ".nulls_first()" if self.are_nulls_first else ".nulls_last()"
+        return text
 
 
 _INFIX = {
@@ -437,7 +491,15 @@ def col(name: str) -> Expr:
 
 def lit(value: Operand) -> Expr:
     """Make a constant; an expression is given back as it is."""
-    return value if isinstance(value, Expr) else Literal(value)
+    if isinstance(value, Expr):
+        return value
+    if isinstance(value, dt.timedelta):
+        if getattr(value, "nanoseconds", 0):
+            raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
+        if value.seconds or value.microseconds:
+            return call(f"{INTERVAL}microsecond", value // dt.timedelta(microseconds=1))
+        return call(f"{INTERVAL}day", value.days)
+    return Literal(value)
 
 
 def param(key: int | str) -> Placeholder:

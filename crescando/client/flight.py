@@ -15,7 +15,7 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from itertools import repeat
 from typing import Any, TypeVar
 
@@ -23,6 +23,7 @@ import msgspec
 
 from crescando.client.base import Backend, Pending, Request, SchemaChanged
 from crescando.client.batch import Batch
+from crescando.client.merging import Resent
 from crescando.client.progress import Progress
 from crescando.client.promise import Promise
 from crescando.client.stretches import stretches
@@ -34,7 +35,7 @@ from crescando.schema import TableSchema
 Catalog = Mapping[str, TableSchema]
 
 Again = Callable[[Catalog], Request]
-"""Prepares an operation against a newer catalog."""
+"""Prepares an operation against a newer catalog. For a read, its ``finish`` attribute is then set."""
 
 STATEMENTS_MAX = 512
 """Prepared statements kept for text that comes again; a guess at what one program writes."""
@@ -151,6 +152,12 @@ class Desk:
         if schema is None:
             raise UnknownTableError(table, tuple(catalog))
         return schema
+
+    def recheck_catalog(self) -> None:
+        """Start a catalog refresh after a statement did not fit: its table may have been recreated."""
+        if not self.home.is_closed and not self.is_forked:
+            with suppress(ClosedError):
+                self.backend.refresh_catalog()
 
     def statement(self, key: Hashable, build: Callable[[], V]) -> V:
         """Give what `build` once gave for this key; the least recently used is forgotten."""
@@ -270,7 +277,9 @@ class Flight:
         pending = second.result()
         yield pending.outcome
         with _changed_twice():
-            return pending.outcome.result()
+            outcome = pending.outcome.result()
+        finish = getattr(self._again, "finish", None)
+        return outcome if finish is None else Resent(outcome, finish)
 
     def stable_steps(self) -> Steps[None]:
         """Wait until every correct replica has the operation."""

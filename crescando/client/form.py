@@ -19,8 +19,6 @@ from crescando.client.template import AggregateCall, Template
 CONSTANTS_MAX = 64
 """Statements with more constants are bound each time; their forms rarely come again."""
 
-_CONSTANT = 0
-
 
 class TooManyConstants(Exception):  # noqa: N818  # A signal between two functions, not an error.
     """The statement is not worth remembering."""
@@ -64,12 +62,12 @@ def _form(expression: Expr, found: list[Value]) -> Hashable:
         assert isinstance(expression, Call)
         return (expression.op, expression.target, *[_form(arg, found) for arg in expression.args])
     if isinstance(expression, ColumnName):
-        return expression.name
+        return (kind, expression.name)
     if isinstance(expression, Literal):
         found.append(expression.value)
         if len(found) > CONSTANTS_MAX:
             raise TooManyConstants
-        return _CONSTANT
+        return Literal
     if isinstance(expression, Placeholder):
         return (Placeholder, expression.key)
     if isinstance(expression, Membership):

@@ -50,15 +50,10 @@ class Clauses:
         n_keys: int = 0,
     ) -> None:
         self._having = having
-        self._orderings = tuple(orderings)
+        self._orderings = [key for each in orderings for key in each.sort_keys(each.term)]
         self._offset = offset
         self._limit = limit
         self._n_keys = n_keys
-
-    @property
-    def key(self) -> tuple[object, ...]:
-        """What tells these clauses from others."""
-        return repr(self._having), repr(self._orderings), self._offset, self._limit, self._n_keys
 
     def check(self, columns: Sequence[ColumnDef]) -> None:
         """Check the clauses against the output columns.
@@ -71,8 +66,8 @@ class Clauses:
         binder = _binder(columns)
         if self._having is not None:
             binder.predicate(self._having)
-        for ordering in self._orderings:
-            binder.projection(ordering.term)
+        for term, _ in self._orderings:
+            binder.projection(term)
 
     def apply(self, names: Sequence[str], columns: Sequence[Column]) -> tuple[Column, ...]:
         """Give the groups that are wanted, in order.
@@ -90,10 +85,10 @@ class Clauses:
         keys: list[tuple[Column, bool]] = []
         if self._orderings:
             answer = _Rows(names, columns)
-            for ordering in self._orderings:
-                value = answer.value(ordering.term, is_predicate=False)
+            for term, is_descending in self._orderings:
+                value = answer.value(term, is_predicate=False)
                 _refuse_errors(value.error)
-                keys.append((to_column(value), ordering.is_descending))
+                keys.append((to_column(value), is_descending))
         if keys or self._limit is not None or self._offset:
             keys.extend((column, False) for column in columns[: self._n_keys])
         return ordered(columns, keys, self._limit, self._offset)

@@ -8,7 +8,8 @@ engine's own arithmetic.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TypeVar
+from dataclasses import dataclass
+from typing import Any, TypeVar
 
 from crescando.client.answer import Answer
 from crescando.client.base import Piece, ReadAtOnce, ReadOutcome
@@ -24,6 +25,20 @@ T = TypeVar("T")
 
 Finish = Callable[[ReadOutcome], T]
 """Turns the outcome of a read into its result."""
+
+
+@dataclass(frozen=True, slots=True)
+class Resent(ReadOutcome):
+    """The outcome of a read that was rebuilt for a recreated table, whose columns may differ."""
+
+    outcome: ReadOutcome
+    finish: Finish[Any]
+    """Replaces the function that the read's handle was given."""
+
+    def answer(self) -> Answer:
+        """Return the result of the rebuilt read."""
+        answer: Answer = self.finish(self.outcome)
+        return answer
 
 
 def rows_answer(
@@ -51,6 +66,8 @@ def rows_answer(
         piece: Piece | None = None
         if isinstance(outcome, ReadAtOnce):
             piece = outcome  # Most are, and it takes a quarter less not to ask for a tuple.
+        elif isinstance(outcome, Resent):
+            return outcome.answer()
         elif len(outcome.pieces) == 1:
             piece = outcome.pieces[0]
         if piece is not None and is_plain and n_outputs in (None, len(piece.block.names)):
@@ -79,6 +96,8 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
     """
 
     def finished(outcome: ReadOutcome) -> Answer:
+        if isinstance(outcome, Resent):
+            return outcome.answer()
         _, columns = _grouped(outcome)
         return Answer.of(outcome.position, tuple(names), clauses.apply(names, columns), outcome.latest)
 
@@ -87,7 +106,7 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
 
 def count_answer(outcome: ReadOutcome) -> int:
     """Give the number that a lone count(*) found."""
-    (column,) = _grouped(outcome)[1]
+    (column,) = _grouped(outcome.outcome if isinstance(outcome, Resent) else outcome)[1]
     return int(column.values[0])
 
 

@@ -8,24 +8,92 @@ sessions' operations may come between.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Mapping, Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 import msgspec
+import numpy as np
 
 from crescando.client.base import Explanation, Request
 from crescando.client.flight import Again, Catalog, Desk, Flight
 from crescando.client.form import TooManyConstants, form_of, without_constants
 from crescando.client.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.merging import Finish
-from crescando.client.slot import Value
+from crescando.client.slot import by_key
 from crescando.client.stretches import stretches
 from crescando.client.template import Params, Prepared, Template, bind_returning
-from crescando.errors import PredicateError, StatementError, UnknownTableError
+from crescando.errors import (
+    KeyUpdateError,
+    PredicateError,
+    StatementError,
+    TypeMismatchError,
+    UnknownColumnError,
+    UnknownTableError,
+)
 from crescando.schema import TableSchema
 
 H = TypeVar("H", bound=ReadHandle[Any] | WriteHandle)
+
+SCHEMA_ERRORS = (KeyUpdateError, TypeMismatchError, UnknownColumnError, UnknownTableError)
+"""Errors that an outdated catalog can cause."""
+
+
+class Statement(msgspec.Struct, frozen=True, gc=False):
+    """A call's arguments, resolved for one schema."""
+
+    template: Template
+    finish: Finish[Any] | None = None
+    """Turns a read's outcome into its result; None for writes."""
+
+
+Build = Callable[[TableSchema], Statement]
+"""Resolves a call's arguments. Names, ``*`` and sort keys depend on the schema, so it runs for each one."""
+
+
+class _Origin(msgspec.Struct, frozen=True):
+    """How a statement was built, and for which schema."""
+
+    desk: Desk
+    build: Build
+    schema: TableSchema
+    statement: Statement
+
+    def handle_maker(self) -> Callable[[Flight], Any]:
+        if self.statement.finish is not None:
+            return partial(ReadHandle, self.desk, self.statement.finish)
+        returning = bind_returning(self.statement.template.returning, self.schema)
+        return partial(WriteHandle.of_one, self.desk, self.schema, returning)
+
+    def prepare(self, template: Template) -> Prepared:
+        return Prepared(template, self.schema, self.desk.backend.request_bytes_max)
+
+
+def _origin(desk: Desk, build: Build, schema: TableSchema) -> _Origin:
+    return _Origin(desk, build, schema, build(schema))
+
+
+class _Binding(msgspec.Struct, gc=False, eq=False):
+    """What prepares one operation once more."""
+
+    origin: _Origin
+    params: Params
+    finish: Finish[Any] | None = None
+
+    def __call__(self, catalog: Catalog) -> Request:
+        old = self.origin
+        name = old.schema.name
+        if name not in catalog:
+            raise UnknownTableError(name, tuple(catalog))
+        new = _origin(old.desk, old.build, catalog[name])
+        template = new.statement.template
+        # The write's handle already holds the names of the returned columns.
+        if template.returning != old.statement.template.returning:
+            raise StatementError(
+                f"table {name!r} was recreated with other columns to return; nothing was written, retry"
+            )
+        self.finish = new.statement.finish
+        return new.prepare(template).request(self.params)
 
 
 class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False):
@@ -36,42 +104,34 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
     """Makes the handle of the operation on its way."""
     statement: PreparedStatement[H]
     params: Params
+    origin: _Origin
 
     def __call__(self, catalog: Catalog) -> Request:
         """Prepare it once more, against a newer catalog."""
         return self.statement.again(self.params, catalog)
 
 
-class _Binding(msgspec.Struct, gc=False, eq=False):
-    """What prepares one operation once more."""
-
-    statement: PreparedStatement[Any]
-    params: Params
-
-    def __call__(self, catalog: Catalog) -> Request:
-        return self.statement.again(self.params, catalog)
-
-
 class _Bindings(Sequence[Again]):
     """What prepares each of many operations of one statement once more."""
 
-    __slots__ = ("_params_list", "_statement")
+    __slots__ = ("_origin", "_params_list")
 
-    def __init__(self, statement: PreparedStatement[Any], params_list: Sequence[Params]) -> None:
-        self._statement = statement
+    def __init__(self, origin: _Origin, params_list: Sequence[Params]) -> None:
+        self._origin = origin
         self._params_list = params_list
 
     def __len__(self) -> int:
         return len(self._params_list)
 
     def __getitem__(self, place: Any) -> Any:
-        return _Binding(self._statement, self._params_list[place])
+        return _Binding(self._origin, self._params_list[place])
 
 
 class _Current(msgspec.Struct, Generic[H], frozen=True):
     """A statement prepared for the table as a catalog has it."""
 
     catalog: Catalog
+    origin: _Origin
     prepared: Prepared
     handle: Callable[[Flight], H]
 
@@ -83,30 +143,24 @@ class PreparedStatement(Generic[H]):
     ----------
     desk : Desk
     table : str
-    template : Template
-    finish : callable or None
-        Turns a read's outcome into its result; None for writes.
+    build : callable
+        Returns the statement for a schema of the table.
     """
 
-    def __init__(
-        self,
-        desk: Desk,
-        table: str,
-        template: Template,
-        finish: Finish[Any] | None,
-    ) -> None:
+    def __init__(self, desk: Desk, table: str, build: Build) -> None:
         self._desk = desk
         self._table = table
-        self._template = template
-        self._finish = finish
-        catalog = desk.backend.catalog()
-        prepared = Prepared(template, desk.schema(table), desk.backend.request_bytes_max)
-        self._now = _Current(catalog, prepared, self._maker(prepared.schema))
+        self._build = build
+        try:
+            self._now = self._prepare(desk.backend.catalog(), desk.schema(table))
+        except SCHEMA_ERRORS:
+            desk.recheck_catalog()
+            raise
 
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation and give its handle."""
         now = self._current()
-        return now.handle(self._desk.send_one(now.prepared.request(params), _Binding(self, params)))
+        return now.handle(self._desk.send_one(now.prepared.request(params), _Binding(now.origin, params)))
 
     def many(self, params_list: Sequence[Params]) -> list[H]:
         """Submit one operation per set of values, in this order, as one batch.
@@ -118,7 +172,7 @@ class PreparedStatement(Generic[H]):
         Parameters
         ----------
         params_list : sequence
-            Tuples for ``?``, mappings for ``:name``.
+            Tuples for ``?``, mappings for ``:name``; or a NumPy array with one row per operation.
 
         Returns
         -------
@@ -132,12 +186,12 @@ class PreparedStatement(Generic[H]):
             If the session is closed. Where that happens while many are submitted, those that were
             not have handles that raise it.
         """
+        params_list = _rows(params_list)
         if not params_list:
             return []
-        params_list = list(params_list)
         now = self._current()
         requests = now.prepared.requests(params_list)
-        flights = self._desk.send(requests, _Bindings(self, params_list))
+        flights = self._desk.send(requests, _Bindings(now.origin, params_list))
         handles: list[H] = []
         for some in stretches(len(flights)):
             handles += map(now.handle, flights[some])
@@ -146,7 +200,7 @@ class PreparedStatement(Generic[H]):
     def bind(self, params: Params = ()) -> BoundOperation[H]:
         """Give one operation for `Session.submit_many`, which mixes statements in one batch."""
         now = self._current()
-        return BoundOperation(now.prepared.request(params), now.handle, self, params)
+        return BoundOperation(now.prepared.request(params), now.handle, self, params, now.origin)
 
     def explain(self, params: Params = (), *, timeout_s: float | None = None) -> tuple[Explanation, ...]:
         """Ask every storage process how it would execute one operation, which is not executed.
@@ -169,87 +223,71 @@ class PreparedStatement(Generic[H]):
         catalog = self._desk.backend.catalog()
         if catalog is not now.catalog:
             schema = self._desk.schema(self._table)
-            prepared = now.prepared
-            if schema is not prepared.schema and schema != prepared.schema:
-                prepared = Prepared(self._template, schema, self._desk.backend.request_bytes_max)
-            now = self._now = _Current(catalog, prepared, self._maker(prepared.schema))
+            if schema is now.origin.schema or schema == now.origin.schema:
+                now = msgspec.structs.replace(now, catalog=catalog)
+            else:
+                now = self._prepare(catalog, schema)
+            self._now = now
         return now
+
+    def _prepare(self, catalog: Catalog, schema: TableSchema) -> _Current[H]:
+        origin = _origin(self._desk, self._build, schema)
+        return _Current(catalog, origin, origin.prepare(origin.statement.template), origin.handle_maker())
 
     def again(self, params: Params, catalog: Catalog) -> Request:
         """Give the request for one set of values against a newer catalog."""
-        if self._table not in catalog:
-            raise UnknownTableError(self._table, tuple(catalog))
-        bytes_max = self._desk.backend.request_bytes_max
-        return Prepared(self._template, catalog[self._table], bytes_max).request(params)
-
-    def _maker(self, schema: TableSchema) -> Callable[[Flight], H]:
-        """Give what makes the handle of an operation on its way."""
-        maker: Any
-        if self._finish is not None:
-            maker = partial(ReadHandle, self._desk, self._finish)
-        else:
-            maker = partial(
-                WriteHandle.of_one, self._desk, schema, bind_returning(self._template.returning, schema)
-            )
-        return maker  # type: ignore[no-any-return]
+        return _Binding(self._now.origin, params)(catalog)
 
     def __repr__(self) -> str:
-        return f"<prepared {self._template.kind.value} on {self._table!r}>"
+        return f"<prepared {self._now.prepared.template.kind.value} on {self._table!r}>"
 
 
-def submit_once(
-    desk: Desk,
-    table: str,
-    template: Template,
-    params: Params,
-    finish: Callable[[], Finish[Any]] | None = None,
-    finish_key: Hashable = None,
-) -> Any:
-    """Submit a statement that nobody prepared; its form is remembered.
+def _rows(params_list: Any) -> list[Params]:
+    if hasattr(params_list, "columns"):
+        # Iterating a frame yields its columns, which could pass for rows.
+        raise PredicateError("many() takes rows, not a frame; pass a list of tuples or a NumPy array")
+    if not isinstance(params_list, np.ndarray):
+        return [] if params_list is None else list(params_list)
+    array = params_list.copy()
+    if array.ndim < 2 and array.dtype.kind == "O":
+        return [each if isinstance(each, (tuple, list, dict)) else (each,) for each in array.flat]
+    if array.ndim < 2 and not array.dtype.names:
+        array = array.reshape(-1, 1)
+    # tolist() is faster, but would turn nanosecond times into integers.
+    return list(map(tuple, array.tolist() if array.dtype.kind in "biufSU" else array))
 
-    Parameters
-    ----------
-    desk : Desk
-    table : str
-    template : Template
-    params : sequence or mapping
-    finish : callable or None
-        Makes what turns a read's outcome into its result; None for writes.
-    finish_key : hashable
-        What `finish` depends on beside the template.
-    """
-    schema = desk.schema(table)
 
-    home = desk.home
+def submit_once(desk: Desk, table: str, build: Build, params: Params) -> Any:
+    """Submit an unprepared statement and return its handle."""
+    try:
+        origin = _origin(desk.home, build, desk.schema(table))
+        request = _request(origin, params)
+    except SCHEMA_ERRORS:
+        desk.recheck_catalog()
+        raise
+    handle = origin.handle_maker()
+    return desk.hand_out([handle(desk.send_one(request, _Binding(origin, params)))])[0]
 
-    def prepare(what: Template) -> PreparedStatement[Any]:
-        return PreparedStatement(home, table, what, None if finish is None else finish())
 
+def _request(origin: _Origin, params: Params) -> Request:
+    """Bind a statement. Its plans are cached by form; nothing that holds a constant is."""
+    template = origin.statement.template
     try:
         form, constants = form_of(template)
-        key = (schema.id, schema.version, form, finish_key)
-        statement = home.statement(key, lambda: prepare(without_constants(template)))
-        bound = statement.bind(_with_constants(params, constants))
+        key = (origin.schema.id, origin.schema.version, form)
+        prepared = origin.desk.statement(key, lambda: origin.prepare(without_constants(template)))
+        return prepared.request(by_key(params) | constants)
     except (StatementError, TooManyConstants):
-        # Bound as it is written, it works or tells its fault in the user's own terms.
-        bound = prepare(template).bind(params)
-    return submit_many(desk, (bound,))[0]
-
-
-def _with_constants(params: Params, constants: dict[int | str, Value]) -> Any:
-    given: dict[int | str, Any] = {}
-    if isinstance(params, (str, bytes)):
-        raise PredicateError("params is a sequence or mapping")
-    given.update(params if isinstance(params, Mapping) else enumerate(params))
-    given.update(constants)
-    return given
+        # Bound as written, it either works or reports the error in the user's own terms.
+        return origin.prepare(template).request(params)
 
 
 def submit_many(desk: Desk, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
     """Submit operations of any prepared statements, in order; see `PreparedStatement.many`."""
     if not operations:
         return []
-    flights = desk.send([operation.request for operation in operations], list(operations))
+    agains = [_Binding(operation.origin, operation.params) for operation in operations]
+    flights = desk.send([operation.request for operation in operations], agains)
     return desk.hand_out(
         [operation.handle(flight) for operation, flight in zip(operations, flights, strict=True)]
     )

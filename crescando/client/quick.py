@@ -13,6 +13,7 @@ from typing import Any
 
 from crescando.client.constant import INT64_MAX, INT64_MIN
 from crescando.client.slot import (
+    NOW,
     PLAIN_TYPES,
     Slot,
     filled,
@@ -73,7 +74,7 @@ class QuickFill:
 def quick_fill(slots: Sequence[Slot], signature: Signature, n_keys: int) -> QuickFill | None:
     """Give what fills slots quickly, if values of a signature allow it."""
     is_plain = n_keys == len(signature) and PLAIN_TYPES.issuperset(signature)
-    if not is_plain or not slots or any(slot.many for slot in slots):
+    if not is_plain or not slots or any(slot.many or slot.source is NOW for slot in slots):
         return None
     return QuickFill(slots, signature)
 

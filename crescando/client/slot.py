@@ -8,6 +8,7 @@ shape say so by `Rebind`.
 
 from __future__ import annotations
 
+import datetime as dt
 import math
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -18,17 +19,20 @@ from typing import Any
 from crescando.client.constant import (
     INT64_MAX,
     INT64_MIN,
+    AssumedUtc,
     Constant,
-    Numeral,
+    adapt,
     describe,
     fit,
     normalise,
     parse_date,
+    parse_datetime,
     parse_timestamp,
     physical,
     type_of,
     units_of,
 )
+from crescando.client.exact import compared
 from crescando.client.expression import Expr, Membership, Placeholder
 from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
@@ -42,6 +46,17 @@ UNBOUND = Unbound()
 
 Value = Constant | Unbound | tuple[Constant, ...]
 """What a placeholder is bound to: a scalar, or for IN a tuple of scalars."""
+
+
+Convert = Callable[[Constant], Constant]
+
+NOW = Placeholder("\0now")
+"""The current time is a parameter, so that no plan holds it and all replicas see one value."""
+
+
+def current_time() -> dt.datetime:
+    """Read the client's clock."""
+    return AssumedUtc.now(dt.UTC)
 
 
 @dataclass(frozen=True, slots=True)
@@ -63,6 +78,8 @@ class Slot:
         Whether no placeholder is involved.
     stored : object
         The physical value it was bound with.
+    convert : callable or None
+        Applied to each value before it takes its type.
     """
 
     kind: DataType
@@ -72,6 +89,7 @@ class Slot:
     many: bool
     is_fixed: bool
     stored: Any
+    convert: Convert | None = None
 
 
 class Rebind(Exception):  # noqa: N818  # A signal between two functions, not an error.
@@ -96,15 +114,18 @@ def settle(value: Constant | Unbound, near: DataType | None) -> tuple[DataType, 
         For malformed text of a date or timestamp, integers beyond int64, and
         Decimals beyond 18 digits.
     """
-    if isinstance(value, Numeral):
-        value = value.beside(near)
     if value is None or isinstance(value, Unbound):
         return (DataType.INT64 if near is None else literal_type(near)), None
+    value = adapt(value, near)
+    if type(value) is dt.date and near is not None and near.is_timestamp:
+        return near, physical(dt.datetime.combine(value, dt.time()))
     if isinstance(value, str):
         if near is DataType.DATE:
             return near, physical(parse_date(value))
         if near is DataType.TIMESTAMP:
-            return near, physical(parse_timestamp(value))
+            return near, physical(parse_datetime(value))
+        if near is DataType.TIMESTAMP_NTZ:
+            return near, physical(parse_timestamp(value, near))
         return DataType.STRING, physical(value)
     if near is not None and (
         (near.is_decimal and (type(value) is int or isinstance(value, Decimal)))
@@ -133,7 +154,8 @@ def settle_list(values: Iterable[Constant], near: DataType) -> tuple[tuple[Any, 
     kind = literal_type(near)
     listed: list[Any] = []
     dropped = False
-    for value in values:
+    for given in values:
+        value = given if type(given) is str else compared(kind, given)
         if value is None:
             listed.append(None)
             continue
@@ -233,6 +255,8 @@ def _filled(slot: Slot, values: Mapping[int | str, Value]) -> Any:
     value = values[slot.source.key]
     if isinstance(value, tuple):
         raise TypeMismatchError(f"{slot.source!r} is bound to a list, which only IN and isin() take")
+    if slot.convert is not None and not isinstance(value, Unbound):
+        value = slot.convert(value)
     if slot.target is not None:
         return fit_column(value, slot.target) if not isinstance(value, Unbound) else None
     if type(value) is int and not INT64_MIN <= value <= INT64_MAX:
@@ -258,6 +282,8 @@ def quick_filler(slot: Slot, given: type) -> Callable[[Any], Any] | None:
     Rebind, TypeMismatchError
         What it gives raises them, as `fill`.
     """
+    if slot.convert is not None:
+        return None
     if slot.target is not None:
         # Out of range it is another error, which those tell who come after.
         return _QUICK_STORED.get((given, slot.target.type))
@@ -304,12 +330,7 @@ def bindings(
     TypeMismatchError
         If a value is of no column type.
     """
-    if isinstance(params, (str, bytes)):
-        raise PredicateError(
-            f"params is a sequence or mapping of values, not {params!r}; write ({params!r},)"
-        )
-    given: dict[int | str, object] = {}
-    given.update(params if isinstance(params, Mapping) else enumerate(params))
+    given = by_key(params)
     if given.keys() != set(keys):
         missing = [key for key in keys if key not in given]
         extra = [key for key in given if key not in set(keys)]
@@ -320,12 +341,26 @@ def bindings(
     return {key: _bound_value(given[key]) for key in keys}
 
 
+def by_key(params: Sequence[object] | Mapping[str, object]) -> dict[Any, Any]:
+    """Return parameter values by position or name; raise `PredicateError` for a lone value."""
+    if isinstance(params, Mapping):
+        return dict(params)
+    if not isinstance(params, (str, bytes)):
+        try:
+            return dict(enumerate(params))
+        except TypeError:
+            pass  # Reported below.
+    raise PredicateError(f"params is a sequence or mapping of values, not {params!r}; write ({params!r},)")
+
+
 def _bound_value(value: object) -> Value:
     if value.__class__ in _PLAIN:
         return value  # type: ignore[return-value]
     if type(value) is int and INT64_MIN <= value <= INT64_MAX:
         return value
-    if isinstance(value, (list, tuple, set, frozenset)) or type(value).__name__ in ("ndarray", "Series"):
+    if isinstance(value, (list, tuple, set, frozenset, range)) or (
+        not isinstance(value, memoryview) and getattr(value, "shape", ())
+    ):
         return tuple(normalise(each) for each in value)  # type: ignore[attr-defined]
     return normalise(value)
 

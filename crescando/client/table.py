@@ -7,24 +7,24 @@ returns a handle. Every statement is checked before anything is sent.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable
-from dataclasses import dataclass, replace
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import replace
 from functools import partial
-from typing import Generic, TypeVar, get_args
+from typing import Any, get_args
 
 from crescando.client.answer import Answer
 from crescando.client.base import Explanation, Isolation
 from crescando.client.flight import Desk
-from crescando.client.handles import ReadHandle, WriteHandle
+from crescando.client.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.having import Clauses
 from crescando.client.intake import take_in
 from crescando.client.loading import load_again, load_requests
-from crescando.client.merging import Finish, count_answer, groups_answer, rows_answer
-from crescando.client.prepared import PreparedStatement, submit_once
+from crescando.client.merging import count_answer, groups_answer, rows_answer
+from crescando.client.prepared import SCHEMA_ERRORS, Build, PreparedStatement, Statement, submit_once
 from crescando.client.template import (
     AggregateCall,
     Params,
-    ReturnedColumn,
     Template,
     bind_returning,
     group_columns,
@@ -47,13 +47,14 @@ from crescando.client.textual import (
     with_sort_keys,
 )
 from crescando.engine.statement import Kind
-from crescando.errors import StatementError
+from crescando.errors import CrescandoError, StatementError
 from crescando.schema import TableSchema
+
+RECHECK_S = 1.0
+"""How long an invalid read waits for the catalog, so that an outage barely delays its error."""
 
 PreparedRead = PreparedStatement[ReadHandle[Answer]]
 PreparedWrite = PreparedStatement[WriteHandle]
-
-T = TypeVar("T")
 
 
 class Table:
@@ -78,17 +79,20 @@ class Table:
         return self._desk.schema(self.name)
 
     # Writes.
-    def insert(self, rows: object, *, nan_is_null: bool = False, returning: Returning = None) -> WriteHandle:
+    def insert(
+        self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
+    ) -> WriteHandle:
         """Add rows; a row whose key exists is rejected and stays as it is.
 
         Parameters
         ----------
         rows : object
-            One dict, dicts, a dict of columns, a NumPy structured array, a
-            DataFrame, an Arrow table or stream; see `crescando.client.intake`.
+            One dict, dicts, tuples in column order, a dict of columns, a NumPy structured
+            array, a pandas or Polars frame, or an Arrow table or stream (see docs/dataframes.md).
             Columns not given become NULL.
-        nan_is_null : bool
-            Whether every NaN is NULL.
+        nan_is_null : bool, optional
+            By default, pandas' missing values are NULL, except in a NOT NULL float column.
+            False keeps NaN; True makes NaN NULL for every kind of input.
         returning : sequence of str, optional
             Columns of the rows written, for ``result().returned``: ``"id"`` or
             ``"new.id"`` as they are after, ``"old.id"`` as they were before (NULL
@@ -109,7 +113,9 @@ class Table:
         """
         return self._load(Kind.INSERT, rows, nan_is_null, returning)
 
-    def upsert(self, rows: object, *, nan_is_null: bool = False, returning: Returning = None) -> WriteHandle:
+    def upsert(
+        self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
+    ) -> WriteHandle:
         """Add rows, or replace the given columns of those whose key exists.
 
         Takes and raises what `insert` does. Of rows with equal keys in one
@@ -141,14 +147,14 @@ class Table:
         StatementError
             If the statement is wrong otherwise; then nothing was sent.
         """
-        return self._write(update_template(where, set, self._returning(returning)), params)
+        return self._write(_builder(_update, where, set, returning), params)
 
     def delete(self, where: Where, params: Params = (), *, returning: Returning = None) -> WriteHandle:
         """Remove the rows that a predicate matches; None removes all.
 
         `returning` is as of `insert`, but that plain names are columns as they were.
         """
-        return self._write(delete_template(where, self._returning(returning, is_delete=True)), params)
+        return self._write(_builder(_delete, where, returning), params)
 
     # Reads.
     def select(
@@ -169,13 +175,13 @@ class Table:
         Parameters
         ----------
         columns : sequence of str or Expr, optional
-            Names, expressions, or text such as ``"upper(origin) AS o"``; all
+            Names, expressions, or SQL such as ``"*, upper(origin) AS o"``; all
             columns if not given.
         where : Expr, str or None
         params : sequence or mapping
             Values for ``?`` (columns first, then `where`) or ``:name``.
         order_by : sequence of str or Expr, optional
-            ``"x"``, ``"x desc"``, ``col("x").desc()``; ties go by the primary key.
+            ``"x"``, ``"x desc nulls first, 2"``, ``col("x").desc()``; ties go by the primary key.
             With `distinct`, over output columns.
         distinct : bool
             Whether to give each combination of values once (NULL equals NULL here).
@@ -202,17 +208,9 @@ class Table:
         DeadlineError
             If the time is over first.
         """
-        handle = self.select_nowait(
-            columns,
-            where,
-            params,
-            distinct=distinct,
-            order_by=order_by,
-            offset=offset,
-            limit=limit,
-            isolation=isolation,
-        )
-        return handle.only_result(timeout_s)
+        build = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
+        answer: Answer = self._wait(build, params, timeout_s)
+        return answer
 
     def select_nowait(
         self,
@@ -227,7 +225,7 @@ class Table:
         isolation: Isolation = "sequential",
     ) -> ReadHandle[Answer]:
         """Submit a `select` and give its handle."""
-        select = self._select(columns, where, distinct, order_by, offset, limit, isolation)
+        select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
         return self._read(select, params)
 
     def aggregate(
@@ -276,18 +274,9 @@ class Table:
         StatementError, ReadFailedError, DeadlineError
             As `select`.
         """
-        handle = self.aggregate_nowait(
-            where,
-            params,
-            group_by=group_by,
-            having=having,
-            order_by=order_by,
-            offset=offset,
-            limit=limit,
-            isolation=isolation,
-            **aggregates,
-        )
-        return handle.only_result(timeout_s)
+        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
+        answer: Answer = self._wait(build, params, timeout_s)
+        return answer
 
     def aggregate_nowait(
         self,
@@ -303,8 +292,8 @@ class Table:
         **aggregates: AggregateCall,
     ) -> ReadHandle[Answer]:
         """Submit an `aggregate` and give its handle."""
-        template = aggregate_template(where, aggregates, group_by)
-        return self._read(self._groups(template, having, order_by, offset, limit, isolation), params)
+        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
+        return self._read(build, params)
 
     def count(
         self,
@@ -315,14 +304,14 @@ class Table:
         timeout_s: float | None = None,
     ) -> int:
         """Count the rows that a predicate matches."""
-        return self.count_nowait(where, params, isolation=isolation).only_result(timeout_s)
+        count: int = self._wait(partial(_count, where, isolation), params, timeout_s)
+        return count
 
     def count_nowait(
         self, where: Where = None, params: Params = (), *, isolation: Isolation = "sequential"
     ) -> ReadHandle[int]:
         """Submit a `count` and give its handle."""
-        template = aggregate_template(where, {"count": AggregateCall("count", None)})
-        return self._read(_Read(_isolated(template, isolation), lambda: count_answer, "count"), params)
+        return self._read(partial(_count, where, isolation), params)
 
     def explain(
         self,
@@ -336,9 +325,7 @@ class Table:
 
         Other statements are explained by their prepared form: ``prepare_update(...).explain(params)``.
         """
-        template = read_template(columns, where)
-        statement: PreparedRead = PreparedStatement(self._desk, self.name, template, None)
-        return statement.explain(params, timeout_s=timeout_s)
+        return self.prepare_select(columns, where).explain(params, timeout_s=timeout_s)
 
     # Prepared statements.
     def prepare_select(
@@ -353,8 +340,8 @@ class Table:
         isolation: Isolation = "sequential",
     ) -> PreparedRead:
         """Prepare a `select`: call it with values, or give many sets of values to its ``many``."""
-        select = self._select(columns, where, distinct, order_by, offset, limit, isolation)
-        return PreparedStatement(self._desk, self.name, select.template, select.finish())
+        select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
+        return PreparedStatement(self._desk, self.name, select)
 
     def prepare_aggregate(
         self,
@@ -369,31 +356,29 @@ class Table:
         **aggregates: AggregateCall,
     ) -> PreparedRead:
         """Prepare an `aggregate`."""
-        template = aggregate_template(where, aggregates, group_by)
-        read = self._groups(template, having, order_by, offset, limit, isolation)
-        return PreparedStatement(self._desk, self.name, read.template, read.finish())
+        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
+        return PreparedStatement(self._desk, self.name, build)
 
     def prepare_update(self, where: Where, set: SetList, *, returning: Returning = None) -> PreparedWrite:
         """Prepare an `update`."""
-        template = update_template(where, set, self._returning(returning))
-        return PreparedStatement(self._desk, self.name, template, None)
+        return PreparedStatement(self._desk, self.name, _builder(_update, where, set, returning))
 
     def prepare_delete(self, where: Where, *, returning: Returning = None) -> PreparedWrite:
         """Prepare a `delete`."""
-        template = delete_template(where, self._returning(returning, is_delete=True))
-        return PreparedStatement(self._desk, self.name, template, None)
+        return PreparedStatement(self._desk, self.name, _builder(_delete, where, returning))
 
     def __repr__(self) -> str:
         return f"<table {self.name!r}>"
 
-    def _returning(self, returning: Returning, *, is_delete: bool = False) -> tuple[ReturnedColumn, ...]:
-        return returning_of(returning, self.schema, is_delete=is_delete)
-
-    def _load(self, kind: Kind, rows: object, nan_is_null: bool, returning: Returning) -> WriteHandle:
+    def _load(self, kind: Kind, rows: object, nan_is_null: bool | None, returning: Returning) -> WriteHandle:
         self._desk.check_usable()
-        schema = self.schema
-        returned = returning_of(returning, schema, is_delete=False)
-        intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+        try:
+            schema = self.schema
+            returned = returning_of(returning, schema, is_delete=False)
+            intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+        except SCHEMA_ERRORS:
+            self._desk.recheck_catalog()
+            raise
         bytes_max = self._desk.home.backend.request_bytes_max
         requests = list(load_requests(kind, schema, intake, returned, bytes_max))
         agains = [
@@ -404,74 +389,110 @@ class Table:
         handle = WriteHandle(self._desk.home, schema, bind_returning(returned, schema), flights)
         return self._desk.hand_out([handle])[0]
 
-    def _write(self, template: Template, params: Params) -> WriteHandle:
-        handle: WriteHandle = submit_once(self._desk, self.name, template, params)
+    def _wait(self, build: Build, params: Params, timeout_s: float | None) -> Any:
+        """Run a read; if it does not fit the cached schema, retry once with the current one."""
+        known = self._desk.backend.catalog().get(self.name)
+        try:
+            handle = self._read(build, params)
+        except SCHEMA_ERRORS:
+            if not self._has_changed(known, timeout_s):
+                raise
+            handle = self._read(build, params)
+        return handle.only_result(timeout_s)
+
+    def _has_changed(self, known: TableSchema | None, timeout_s: float | None) -> bool:
+        desk = self._desk
+        with suppress(CrescandoError):  # The statement's own error is the more useful one.
+            desk.check_usable()
+            refresh = ControlHandle(desk, desk.backend.refresh_catalog(), dict, "the catalog")
+            refresh.result(min(RECHECK_S, desk.timeout_s if timeout_s is None else timeout_s))
+        return desk.backend.catalog().get(self.name) != known
+
+    def _write(self, build: Build, params: Params) -> WriteHandle:
+        handle: WriteHandle = submit_once(self._desk, self.name, build, params)
         return handle
 
-    def _read(self, read: _Read[T], params: Params) -> ReadHandle[T]:
-        handle: ReadHandle[T] = submit_once(
-            self._desk, self.name, read.template, params, read.finish, read.key
-        )
+    def _read(self, build: Build, params: Params) -> ReadHandle[Any]:
+        handle: ReadHandle[Any] = submit_once(self._desk, self.name, build, params)
         return handle
 
-    def _select(
-        self,
-        columns: Columns,
-        where: Where,
-        distinct: bool,
-        order_by: OrderBy,
-        offset: int,
-        limit: int | None,
-        isolation: Isolation,
-    ) -> _Read[Answer]:
-        if distinct:
-            template = distinct_template(columns, where, self.schema)
-            return self._groups(template, None, order_by, offset, limit, isolation)
-        wanted = limit_of(limit, offset)
-        template = _isolated(read_template(columns, where), isolation)
-        n_outputs = len(template.outputs or self.schema.columns)
-        order: tuple[tuple[int, bool], ...] = ()
-        if order_by is not None:
-            template, order = with_sort_keys(template, orderings_of(order_by), self.schema)
-        if wanted is not None:
-            template = replace(template, order=order, limit=wanted)
-        key = (n_outputs, order, offset, limit)
-        return _Read(template, partial(rows_answer, *key), key)
 
-    def _groups(
-        self,
-        template: Template,
-        having: Where,
-        order_by: OrderBy,
-        offset: int,
-        limit: int | None,
-        isolation: Isolation,
-    ) -> _Read[Answer]:
-        limit_of(limit, offset)
-        n_keys = len(template.group_by)
-        clauses = Clauses(having_of(having), orderings_of(order_by), offset, limit, n_keys)
-        columns = group_columns(template, self.schema)
-        clauses.check(columns)
-        names = tuple(column.name for column in columns)
-        finish = partial(groups_answer, names, clauses)
-        return _Read(_isolated(template, isolation), finish, ("groups", names, clauses.key))
+def _builder(build: Callable[..., Statement], *arguments: object) -> Build:
+    """Copy a call's collections, since they are read again if the table is recreated."""
+    return partial(build, *map(_copied, arguments))
 
 
-@dataclass(frozen=True, slots=True)
-class _Read(Generic[T]):
-    """A read before its values: what is asked, and what makes the result of the outcome.
+def _copied(argument: object) -> object:
+    if argument is None or isinstance(argument, (str, int, bytes)) or not isinstance(argument, Iterable):
+        return argument
+    return dict(argument) if isinstance(argument, Mapping) else list(argument)
 
-    Attributes
-    ----------
-    template : Template
-    finish : callable
-    key : hashable
-        What `finish` depends on beside the template.
-    """
 
-    template: Template
-    finish: Callable[[], Finish[T]]
-    key: Hashable
+def _update(where: Where, assignments: SetList, returning: Returning, schema: TableSchema) -> Statement:
+    returned = returning_of(returning, schema, is_delete=False)
+    return Statement(update_template(where, assignments, returned, schema.column_names))
+
+
+def _delete(where: Where, returning: Returning, schema: TableSchema) -> Statement:
+    returned = returning_of(returning, schema, is_delete=True)
+    return Statement(delete_template(where, returned, schema.column_names))
+
+
+def _count(where: Where, isolation: Isolation, schema: TableSchema) -> Statement:
+    template = aggregate_template(where, {"count": AggregateCall("count", None)}, None, schema.column_names)
+    return Statement(_isolated(template, isolation), count_answer)
+
+
+def _select(
+    columns: Columns,
+    where: Where,
+    distinct: bool,
+    order_by: OrderBy,
+    offset: int,
+    limit: int | None,
+    isolation: Isolation,
+    schema: TableSchema,
+) -> Statement:
+    if distinct:
+        template = _isolated(distinct_template(columns, where, schema), isolation)
+        return _groups(template, None, order_by, offset, limit, schema)
+    wanted = limit_of(limit, offset)
+    names = schema.column_names
+    template = _isolated(read_template(columns, where, names), isolation)
+    outputs = [name for name, _ in template.outputs] or names
+    order: tuple[tuple[int, bool], ...] = ()
+    if order_by is not None:
+        template, order = with_sort_keys(template, orderings_of(order_by, outputs, names), schema)
+    if wanted is not None:
+        template = replace(template, order=order, limit=wanted)
+    return Statement(template, rows_answer(len(outputs), order, offset, limit))
+
+
+def _aggregate(
+    where: Where,
+    aggregates: Mapping[str, AggregateCall],
+    group_by: Columns,
+    having: Where,
+    order_by: OrderBy,
+    offset: int,
+    limit: int | None,
+    isolation: Isolation,
+    schema: TableSchema,
+) -> Statement:
+    template = aggregate_template(where, aggregates, group_by, schema.column_names)
+    return _groups(_isolated(template, isolation), having, order_by, offset, limit, schema)
+
+
+def _groups(
+    template: Template, having: Where, order_by: OrderBy, offset: int, limit: int | None, schema: TableSchema
+) -> Statement:
+    limit_of(limit, offset)
+    columns = group_columns(template, schema)
+    names = tuple(column.name for column in columns)
+    n_keys = len(template.group_by)
+    clauses = Clauses(having_of(having, names), orderings_of(order_by, names), offset, limit, n_keys)
+    clauses.check(columns)
+    return Statement(template, groups_answer(names, clauses))
 
 
 def _isolated(template: Template, isolation: Isolation) -> Template:

@@ -18,7 +18,7 @@ from crescando.client.expression import ColumnName, Expr
 from crescando.client.quick import QuickFill, quick_fill, signature_of
 from crescando.client.reach import Reach
 from crescando.client.sizes import are_all_short, are_short, checked_size
-from crescando.client.slot import Rebind, Slot, Value, bindings, fill, placeholders
+from crescando.client.slot import NOW, Rebind, Slot, Value, bindings, current_time, fill, placeholders
 from crescando.client.stretches import stretches
 from crescando.engine.functions import aggregate_type
 from crescando.engine.statement import (
@@ -46,6 +46,8 @@ class AggregateCall:
 
     function: str
     term: Expr | None
+    source: str | None = None
+    """The argument if it was a string; only the schema decides whether that is a name or SQL."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -99,6 +101,7 @@ class Plan:
     """Whether some value can be of any length: a text, or a list."""
     everywhere: tuple[KeyRange, ...] = ()
     """The ring ranges of every operation, if they do not depend on its values; as `Reach.everywhere`."""
+    reads_clock: bool = False
 
     def fill(self, values: Mapping[int | str, Value]) -> tuple[Any, ...]:
         """Give an operation's parameters.
@@ -108,7 +111,7 @@ class Plan:
         Rebind
             If the values need another plan.
         """
-        return fill(self.slots, values)
+        return fill(self.slots, {**values, NOW.key: current_time()} if self.reads_clock else values)
 
 
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> Plan:
@@ -163,7 +166,17 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> Plan:
     validate_shape(shape, schema)
     reach = Reach(schema, where)
     may_be_long = any(slot.many or slot.kind.is_textual for slot in binder.slots)
-    return Plan(schema, shape, tuple(binder.slots), reach, binder.is_general, may_be_long, reach.everywhere)
+    reads_clock = any(slot.source is NOW for slot in binder.slots)
+    return Plan(
+        schema,
+        shape,
+        tuple(binder.slots),
+        reach,
+        binder.is_general,
+        may_be_long,
+        reach.everywhere,
+        reads_clock,
+    )
 
 
 def _outputs(template: Template, schema: TableSchema) -> tuple[tuple[str, Expr], ...]:

@@ -1,18 +1,20 @@
 """What users may write where an expression is meant: names, text and constants.
 
-Rules of the file: a str that is an identifier names a column, any other str is
-text for `crescando.sql` (which is imported only then); in SET a str is a
-constant, since that is what people store. ``?`` are numbered through a
-statement as it would be written in SQL: columns, then SET, then WHERE.
+A string that equals one of the column `names` means that column; any other is SQL
+(`crescando.sql` is imported only if it is more than a name). In a SET mapping a
+string is a constant. ``?`` are numbered through a statement as it would be
+written in SQL: columns, then SET, then WHERE.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+import re
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
+from typing import Any
 
 from crescando.client.constant import INT64_MAX
-from crescando.client.expression import Aliased, ColumnName, Expr, Operand, Ordering, lit
+from crescando.client.expression import Aliased, ColumnName, Expr, Identifier, Operand, Ordering, lit, resolve
 from crescando.client.slot import placeholders
 from crescando.client.template import AggregateCall, Params, ReturnedColumn, Template
 from crescando.engine.statement import Kind
@@ -34,13 +36,16 @@ SetList = Mapping[str, Operand] | str
 Returning = Sequence[str] | str | None
 """Columns that a write returns, such as ``"id"``, ``"old.price"``, ``"new.price"``; ``"*"`` is all."""
 
-OrderBy = Sequence[ExpressionLike | Ordering] | ExpressionLike | Ordering | None
+OrderBy = Sequence[ExpressionLike | Ordering | int] | ExpressionLike | Ordering | int | None
+
+Names = Sequence[str]
+
+_DELIMITERS = re.compile(r"""'[^']*'|"[^"]*"|[(),]""")
+_DIRECTION = re.compile(r"(?<=\S)(?:\s++(asc|desc))?(?:\s++nulls\s++(first|last))?\Z", re.IGNORECASE)
 
 
 def expr(text: str, params: Params = ()) -> Expr:
     """Give the expression that a text stands for: ``expr("dep_delay + ?", (5,))``.
-
-    Needs the extra ``crescando[sql]``.
 
     Raises
     ------
@@ -52,7 +57,7 @@ def expr(text: str, params: Params = ()) -> Expr:
     return parse_expression(text, params)
 
 
-def expression_of(value: ExpressionLike, first_positional: int = 0) -> Expr:
+def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names = ()) -> Expr:
     """Give what a column name, text or expression stands for.
 
     Raises
@@ -64,51 +69,54 @@ def expression_of(value: ExpressionLike, first_positional: int = 0) -> Expr:
         return value
     if not isinstance(value, str):
         raise PredicateError(f"a column name, text or expression is needed, not {value!r}")
-    if value.isidentifier():
+    if value in names:
         return ColumnName(value)
+    if value.isidentifier():
+        return Identifier(value)
     from crescando.sql.where import parse_where
 
     return parse_where(value, first_positional)
 
 
-def read_template(columns: Columns, where: Where) -> Template:
+def read_template(columns: Columns, where: Where, names: Names = ()) -> Template:
     """Give the template of a SELECT."""
-    outputs = _outputs(columns)
+    outputs = _outputs(columns, names)
     if columns is not None and not outputs:
         raise PredicateError("a read has at least one column; pass None for all")
-    return Template(Kind.READ, predicate_of(where, _n_positional(outputs)), outputs)
+    return Template(Kind.READ, predicate_of(where, _n_positional(outputs), names), outputs)
 
 
 def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Template:
     """Give the template of a SELECT DISTINCT: grouping by every output column."""
-    template = read_template(columns, where)
+    template = read_template(columns, where, schema.column_names)
     outputs = template.outputs or tuple((name, ColumnName(name)) for name in schema.column_names)
     return Template(Kind.READ, template.where, group_by=outputs)
 
 
 def aggregate_template(
-    where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None
+    where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None, names: Names = ()
 ) -> Template:
     """Give the template of a SELECT of aggregates."""
-    keys = _outputs(group_by)
+    keys = _outputs(group_by, names)
     if not aggregates and not keys:
         raise PredicateError("name at least one aggregate, such as n=agg.count()")
     for name, aggregate in aggregates.items():
         if not isinstance(aggregate, AggregateCall):
             raise PredicateError(f"{name} is not an aggregate; write {name}=agg.sum(...), for example")
     _refuse_twice([*(name for name, _ in keys), *aggregates], "output column")
-    where = predicate_of(where, _n_positional(keys))
-    return Template(Kind.READ, where, aggregates=tuple(aggregates.items()), group_by=keys)
+    where = predicate_of(where, _n_positional(keys), names)
+    calls = tuple((name, _aggregate(call, names)) for name, call in aggregates.items())
+    return Template(Kind.READ, where, aggregates=calls, group_by=keys)
 
 
 def update_template(
-    where: Where, assignments: SetList, returning: tuple[ReturnedColumn, ...] = ()
+    where: Where, assignments: SetList, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()
 ) -> Template:
     """Give the template of an UPDATE."""
     if isinstance(assignments, str):
         from crescando.sql.where import parse_assignments
 
-        listed = parse_assignments(assignments)
+        listed = parse_assignments(assignments, names)
     elif isinstance(assignments, Mapping):
         listed = tuple((name, lit(value)) for name, value in assignments.items())
     else:
@@ -116,13 +124,13 @@ def update_template(
     if not listed:
         raise PredicateError("an update assigns at least one column")
     _refuse_twice([name for name, _ in listed], "assigned column")
-    where = predicate_of(where, _n_positional(listed))
+    where = predicate_of(where, _n_positional(listed), names)
     return Template(Kind.UPDATE, where, assignments=listed, returning=returning)
 
 
-def delete_template(where: Where, returning: tuple[ReturnedColumn, ...] = ()) -> Template:
+def delete_template(where: Where, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()) -> Template:
     """Give the template of a DELETE."""
-    return Template(Kind.DELETE, predicate_of(where), returning=returning)
+    return Template(Kind.DELETE, predicate_of(where, 0, names), returning=returning)
 
 
 def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) -> tuple[ReturnedColumn, ...]:
@@ -137,25 +145,32 @@ def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) 
     """
     if returning is None:
         return ()
-    listed = [returning] if isinstance(returning, str) else list(returning)
-    if returning == "*":
-        listed = list(schema.column_names)
-    found = []
-    for name in listed:
-        if not isinstance(name, str):
-            raise PredicateError(f"returning takes names of columns, such as 'old.price', not {name!r}")
-        image, dot, column = name.partition(".")
-        if name in schema.column_names or not dot or image not in ("old", "new"):
-            image, column = "old" if is_delete else "new", name
-        schema.column(column)
-        found.append(ReturnedColumn(name, column, image == "old"))
+    names = schema.column_names
+    found: list[ReturnedColumn] = []
+    for item in _items(returning, names):
+        if not isinstance(item, str):
+            raise PredicateError(f"returning takes names of columns, such as 'old.price', not {item!r}")
+        prefix = item[:4].lower()
+        if item in names or prefix not in ("old.", "new."):
+            prefix = ""
+        name = item[len(prefix) :]
+        if name in names:
+            columns: Names = [name]
+        elif name == "*":
+            columns = names
+        elif name.startswith('"') and name.endswith('"'):
+            columns = [name[1:-1].replace('""', '"')]
+        else:
+            columns = [resolve(Identifier(name), names)]
+        is_before = prefix == "old." if prefix else is_delete
+        found += (ReturnedColumn(prefix + each, schema.column(each).name, is_before) for each in columns)
     if not found:
         raise PredicateError("returning names at least one column; pass None for none")
     _refuse_twice([each.name for each in found], "returned column")
     return tuple(found)
 
 
-def predicate_of(where: Where, first_positional: int = 0) -> Expr | None:
+def predicate_of(where: Where, first_positional: int = 0, names: Names = ()) -> Expr | None:
     """Give a WHERE as an expression; None for every row.
 
     Raises
@@ -170,25 +185,25 @@ def predicate_of(where: Where, first_positional: int = 0) -> Expr | None:
             f"the predicate is {where}, not an expression: was a comparison evaluated by Python, "
             "for example by 'and', 'in' or a column's name instead of col(name)?"
         )
-    if isinstance(where, str) and where.lower() in ("true", "false"):
+    if isinstance(where, str) and where.lower() in ("true", "false") and where not in names:
         return lit(where.lower() == "true")
-    return expression_of(where, first_positional)
+    return expression_of(where, first_positional, names)
 
 
-def having_of(having: Where) -> Expr | None:
+def having_of(having: Where, names: Names) -> Expr | None:
     """Give a HAVING as an expression over output columns; None keeps every group."""
-    found = predicate_of(having)
+    found = predicate_of(having, 0, names)
     if found is not None and placeholders([found]):
         raise PredicateError("having takes no parameters; write the constants into it")
     return found
 
 
-def orderings_of(order_by: OrderBy) -> tuple[Ordering, ...]:
-    """Give ORDER BY items; text may end in ``asc`` or ``desc``."""
+def orderings_of(order_by: OrderBy, outputs: Names, columns: Names = ()) -> tuple[Ordering, ...]:
+    """Return ORDER BY items, with ordinals and names resolved against `outputs`, then table `columns`."""
     if order_by is None:
         return ()
-    listed = [order_by] if isinstance(order_by, (Expr, str, Ordering)) else order_by
-    orderings = tuple(_ordering(item) for item in listed)
+    names = (*outputs, *columns)
+    orderings = tuple(_ordering(item, outputs, names) for item in _items(order_by, names))
     if placeholders(ordering.term for ordering in orderings):
         raise PredicateError("order_by takes no parameters")
     return orderings
@@ -216,15 +231,18 @@ def with_sort_keys(
         place = places.get(term.name) if isinstance(term, ColumnName) else None
         if place is None:
             place = len(outputs)
+            while name in terms:
+                name += "_"
             outputs.append((name, term))
         order.append((place, is_descending))
 
-    for index, ordering in enumerate(orderings):
+    for ordering in orderings:
         term = ordering.term
         # A name that stands for an output column means that column, as in SQL.
         if isinstance(term, ColumnName):
             term = terms.get(term.name, term)
-        add(f"order by {index}", term, ordering.is_descending)
+        for key, is_descending in ordering.sort_keys(term):
+            add(f"order by {len(order)}", key, is_descending)
     for name in schema.primary_key:
         add(f"key {name}", ColumnName(name), False)
     return replace(template, outputs=tuple(outputs)), tuple(order)
@@ -244,35 +262,75 @@ def limit_of(limit: int | None, offset: int) -> Expr | None:
     return None if limit is None else lit(min(limit + offset, INT64_MAX))
 
 
-def _outputs(columns: Columns) -> tuple[tuple[str, Expr], ...]:
+def _items(argument: Any, names: Names) -> Iterator[Any]:
+    """Yield the items of a list argument, splitting strings at commas outside quotes and parentheses."""
+    for item in [argument] if isinstance(argument, (Expr, str, Ordering, int)) else argument:
+        if not isinstance(item, str) or "," not in item or item in names:
+            yield item
+            continue
+        depth = start = 0
+        for found in _DELIMITERS.finditer(item):
+            depth += (found[0] == "(") - (found[0] == ")")
+            if found[0] == "," and depth == 0:
+                if not item[start : found.start()].strip() or not item[found.end() :].strip():
+                    raise PredicateError("the list has an extra comma", item, found.start())
+                yield item[start : found.start()].strip()
+                start = found.end()
+        yield item[start:].strip() if start else item
+
+
+def _outputs(columns: Columns, names: Names) -> tuple[tuple[str, Expr], ...]:
     outputs: list[tuple[str, Expr]] = []
-    listed = () if columns is None else [columns] if isinstance(columns, (Expr, str)) else columns
-    for column in listed:
-        outputs.append(_output(column, _n_positional(outputs)))
+    for column in () if columns is None else _items(columns, names):
+        if isinstance(column, str) and column in names:
+            outputs.append((column, ColumnName(column)))
+        elif isinstance(column, str) and column.strip() == "*":
+            outputs += ((name, ColumnName(name)) for name in names)
+        else:
+            outputs.append(_output(column, _n_positional(outputs), names))
     _refuse_twice([name for name, _ in outputs], "output column")
     return tuple(outputs)
 
 
-def _ordering(item: ExpressionLike | Ordering) -> Ordering:
+def _ordering(item: ExpressionLike | Ordering | int, outputs: Names, names: Names) -> Ordering:
     if isinstance(item, Ordering):
         return item
-    if isinstance(item, str):
-        head, _, direction = item.strip().rpartition(" ")
-        if head and direction.lower() in ("asc", "desc"):
-            return Ordering(expression_of(head.strip()), direction.lower() == "desc")
+    direction = nulls = ""
+    if isinstance(item, str) and item not in names:
         item = item.strip()
-    return Ordering(expression_of(item), False)
+        if found := _DIRECTION.search(item):
+            item = item[: found.start()]
+            direction, nulls = (word.lower() for word in found.groups(""))
+        if item not in names and re.fullmatch(r"-?[0-9]{1,100}", item):
+            item = int(item)
+    if isinstance(item, int):
+        if isinstance(item, bool) or not 1 <= item <= len(outputs):
+            raise PredicateError(f"ORDER BY position {item} is not an output column; use 1 to {len(outputs)}")
+        item = outputs[item - 1]
+    term = expression_of(item, 0, names)
+    if isinstance(term, Identifier) and term.name not in names:
+        term = Identifier(resolve(term, outputs))
+    return Ordering(term, direction == "desc", nulls == "first" if nulls else None)
 
 
-def _output(column: ExpressionLike, first_positional: int) -> tuple[str, Expr]:
+def _output(column: ExpressionLike, first_positional: int, names: Names) -> tuple[str, Expr]:
     if isinstance(column, str) and not column.isidentifier():
         from crescando.sql.where import parse_output
 
-        return parse_output(column, first_positional)
-    expression = expression_of(column)
-    if isinstance(expression, Aliased):
-        return expression.name, expression.term
-    return expression.name if isinstance(expression, ColumnName) else repr(expression), expression
+        name, term = parse_output(column, first_positional)
+        is_bare = name == column and not column.lstrip().startswith(("(", "+"))
+        return resolve(term, names) if is_bare and isinstance(term, ColumnName) else name, term
+    term = expression_of(column)
+    if isinstance(term, Aliased):
+        return term.name, term.term
+    return resolve(term, names) if isinstance(term, ColumnName) else repr(term), term
+
+
+def _aggregate(call: AggregateCall, names: Names) -> AggregateCall:
+    if call.source is None or call.source in names:
+        return call
+    is_star = call.function == "count" and call.source == "*"
+    return AggregateCall(call.function, None if is_star else expression_of(call.source, 0, names))
 
 
 def _n_positional(named: Sequence[tuple[str, Expr]]) -> int:

@@ -67,6 +67,7 @@ TYPES = {
     "varchar": "string",
     "date": "date",
     "timestamp": "timestamp",
+    "timestamp_ntz": "timestamp_ntz",
     "timestamptz": "timestamp",
 }
 """What may stand after AS in a CAST, and the type it names."""
@@ -268,7 +269,11 @@ def check_chains(tokens: Sequence[Token], text: str) -> None:
             betweens[-1] -= 1
         elif token.is_word("and", "or", "when", "then", "else") or token.text == ",":
             compared[-1] = False
-        elif token.text in COMPARISONS or token.is_word("is", "in", "like", "between"):
+        elif (
+            token.text in COMPARISONS
+            or token.is_word("is", "in", "like", "between")
+            or (token.kind, token.text) == ("keyword", "ilike")
+        ):
             if compared[-1]:
                 raise PredicateError(
                     "comparisons are not chained: join two with AND, or put one in parentheses",
@@ -348,6 +353,8 @@ def write_out(tokens: Sequence[Token], original: str, first_positional: int = 0)
             piece = f"(:l{len(lists) - 1})"
         elif token.kind == "number":
             _at(token, original, number)
+        elif token.kind == "quoted":
+            piece = f'"{QUOTED}{piece[1:]}'
         elif token.kind == "word":
             piece = _word(tokens, index, original)
         pieces.append(piece)
@@ -369,6 +376,10 @@ def _at(token: Token, original: str, read: Callable[[str], T]) -> T:
 
 FUNCTION, TYPE = "fn_", "type_"
 """What the names of functions and types begin with in front of the parser."""
+
+
+QUOTED = "="
+"""Marks the names that the user quoted, since the parser receives all names in quotes."""
 
 
 def _word(tokens: Sequence[Token], index: int, original: str) -> str:

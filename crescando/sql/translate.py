@@ -9,26 +9,31 @@ dividing of SQL (two integers give an integer), unlike Python's.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
+from functools import partial
 from typing import Any
 
 from crescando.client import functions as f
-from crescando.client.constant import parse_date, parse_timestamp
+from crescando.client.constant import AssumedUtc, parse_date, parse_datetime
+from crescando.client.exact import fold
 from crescando.client.expression import (
     Call,
     ColumnName,
     Expr,
+    Identifier,
     Literal,
     Membership,
     Placeholder,
     call,
     connect,
 )
+from crescando.client.interval import interval, parse_interval
+from crescando.engine.functions import EXTRACT_FIELDS, OPERATORS
 from crescando.errors import PredicateError, SpecError, TypeMismatchError
 from crescando.schema import DataType
-from crescando.sql.lexer import FUNCTION, TYPE, Source, number
+from crescando.sql.lexer import FUNCTION, QUOTED, TYPE, Source, number
 
 Node = Any
-"""A sqlglot expression; its package is an extra and ships types that change."""
+"""A sqlglot expression; its types change between releases."""
 
 _BINARY = {
     "EQ": "=",
@@ -45,29 +50,68 @@ _BINARY = {
     "DPipe": "concat",
 }
 
-_UNIT_FUNCTIONS = ("year", "month", "day", "hour", "minute", "second", "dow")
+# fmt: off
+_SAME_NAME = (
+    "abs", "add_micros", "add_months", "ceil", "coalesce", "contains", "date_add", "date_diff", "div",
+    "ends_with", "floor", "floordiv", "greatest", "least", "left", "length", "lower", "lpad", "ltrim",
+    "micros_between", "nullif", "power", "repeat", "replace", "reverse", "right", "round", "rpad", "rtrim",
+    "sign", "split_part", "sqrt", "starts_with", "strpos", "substr", "trim", "truediv", "trunc", "upper",
+)
+# fmt: on
+
+_OPERATOR_OF = {
+    **{name: name for name in _SAME_NAME},
+    **{field: f"extract_{field}" for field in EXTRACT_FIELDS},
+    "btrim": "trim",
+    "ceiling": "ceil",
+    "char_length": "length",
+    "character_length": "length",
+    "datediff": "date_diff",
+    "dayofmonth": "extract_day",
+    "dayofyear": "extract_doy",
+    "endswith": "ends_with",
+    "instr": "strpos",
+    "len": "length",
+    "mod": "%",
+    "pow": "power",
+    "startswith": "starts_with",
+    "substring": "substr",
+}
+
+
+def _string(expression: Expr, what: str) -> str:
+    if not isinstance(expression, Literal) or not isinstance(expression.value, str):
+        raise PredicateError(f"{what} must be a string literal")
+    return expression.value
+
+
+def _interval(amount: Expr, unit: Expr | None = None) -> Expr:
+    if unit is None:
+        return parse_interval(_string(amount, "an INTERVAL without a unit"))
+    if isinstance(amount, Literal) and isinstance(amount.value, str):
+        return parse_interval(f"{amount.value} {_string(unit, 'the unit')}")
+    return interval(amount, _string(unit, "the unit"))
+
+
+def _swapped(op: str, first: Expr, second: Expr) -> Expr:
+    return call(op, second, first)
+
 
 _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
-    "abs": (1, 1, lambda x: call("abs", x)),
-    "floor": (1, 1, lambda x: call("floor", x)),
-    "round": (1, 2, lambda *args: call("round", *args)),
-    "lower": (1, 1, lambda x: call("lower", x)),
-    "upper": (1, 1, lambda x: call("upper", x)),
-    "length": (1, 1, lambda x: call("length", x)),
-    "char_length": (1, 1, lambda x: call("length", x)),
-    "substr": (2, 3, lambda *args: call("substr", *args)),
-    "substring": (2, 3, lambda *args: call("substr", *args)),
+    **{name: (*OPERATORS[op].arity, partial(call, op)) for name, op in _OPERATOR_OF.items()},
+    **{f"{op}_from": (2, 2, partial(_swapped, op)) for op in ("trim", "ltrim", "rtrim")},
+    "position": (2, 2, partial(_swapped, "strpos")),
     "concat": (1, 64, f.concat),
-    "coalesce": (1, 64, f.coalesce),
     "ifnull": (2, 2, f.coalesce),
-    "nullif": (2, 2, f.nullif),
-    "mod": (2, 2, lambda x, y: call("%", x, y)),
-    "div": (2, 2, f.div),
-    "truediv": (2, 2, lambda x, y: call("truediv", x, y)),
-    "floordiv": (2, 2, lambda x, y: call("floordiv", x, y)),
-    "date_add": (2, 2, f.date_add),
-    "date_diff": (2, 2, f.date_diff),
-    **{unit: (1, 1, lambda x, unit=unit: x.extract(unit)) for unit in _UNIT_FUNCTIONS},
+    "if": (3, 3, partial(call, "case")),
+    "date": (1, 1, lambda x: x.cast(DataType.DATE)),
+    "date_sub": (2, 2, lambda x, amount: f.date_add(x, -amount)),
+    "date_trunc": (2, 2, lambda unit, x: x.trunc(_string(unit, "the unit"))),
+    "date_part": (2, 2, lambda unit, x: x.extract(_string(unit, "the field"))),
+    "interval": (1, 2, _interval),
+    "now": (0, 0, partial(call, "current_timestamp")),
+    "current_timestamp": (0, 0, partial(call, "current_timestamp")),
+    "current_date": (0, 0, partial(call, "current_date")),
 }
 
 
@@ -95,7 +139,12 @@ class Translator:
         if name in _BINARY:
             # Flags of the parser's own: it writes the same text whatever they say.
             self._only(node, "this", "expression", "typed", "safe")
-            return call(_BINARY[name], self.expression(node.this), self.expression(node.expression))
+            op, left, right = _BINARY[name], self.expression(node.this), self.expression(node.expression)
+            if isinstance(left, Literal) and isinstance(right, Literal):
+                folded = fold(op, left.value, right.value)
+                if folded is not None:
+                    return Literal(folded)
+            return call(op, left, right)
         handler = _HANDLERS.get(name)
         if handler is None:
             raise self._refusal(node, f"{name.upper()} is not offered in a predicate")
@@ -136,9 +185,20 @@ class Translator:
         tested = self.expression(node.this)
         return tested.between(self.expression(node.args["low"]), self.expression(node.args["high"]))
 
-    def _like(self, node: Node) -> Expr:
+    def _distinct(self, node: Node) -> Expr:
+        self._only(node, "this", "expression")
+        same = self.expression(node.this).is_not_distinct_from(self.expression(node.expression))
+        return same if type(node).__name__ == "NullSafeEQ" else ~same
+
+    def _escape(self, node: Node) -> Expr:
+        self._only(node, "this", "expression")
+        if type(node.this).__name__ not in ("Like", "ILike") or node.expression is None:
+            raise self._refusal(node, "write LIKE pattern ESCAPE 'character'")
+        return self._like(node.this, self.expression(node.expression))
+
+    def _like(self, node: Node, *escape: Expr) -> Expr:
         self._only(node, "this", "expression", "negate")
-        matched = call("like", self.expression(node.this), self.expression(node.expression))
+        matched = call(node.key, self.expression(node.this), self.expression(node.expression), *escape)
         return ~matched if node.args.get("negate") else matched
 
     def _in(self, node: Node) -> Expr:
@@ -168,7 +228,8 @@ class Translator:
     def _column(self, node: Node) -> Expr:
         self._only(node, "this")
         self._only(node.this, "this", "quoted")
-        return ColumnName(node.this.this)
+        name = node.this.this
+        return ColumnName(name.removeprefix(QUOTED)) if name.startswith(QUOTED) else Identifier(name)
 
     def _literal(self, node: Node) -> Expr:
         text = node.this
@@ -211,9 +272,12 @@ class Translator:
             return self.expression(operand).cast(DataType(kind.removeprefix(TYPE)))
         if type(operand).__name__ != "Literal" or not operand.is_string:
             raise self._refusal(node, "CAST takes a type without arguments")
-        read = parse_date if target.this.name == "DATE" else parse_timestamp
+        text = self._source.strings[int(operand.this)]
         try:
-            return Literal(read(self._source.strings[int(operand.this)]))
+            if target.this.name == "DATE":
+                return Literal(parse_date(text))
+            moment = parse_datetime(text)
+            return Literal(moment if moment.tzinfo else AssumedUtc.of(moment))
         except TypeMismatchError as error:
             raise self._refusal(operand, str(error)) from error
 
@@ -235,27 +299,28 @@ class Translator:
     def _extract(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
         operand = self.expression(node.expression)
-        return self._in_unit(node, operand.extract, str(node.this.name))
+        return self._located(node, operand.extract, str(node.this.name).removeprefix(QUOTED))
 
     def _function(self, node: Node) -> Expr:
         self._only(node, "this", "expressions")
         name = str(node.this).removeprefix(FUNCTION)
+        if name in ("count", "sum", "min", "max", "avg"):
+            raise self._refusal(
+                node, f"{name}() is an aggregate; write aggregate(x=agg.{name}(...)) and refer to it as x"
+            )
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
-        if name in ("date_trunc", "date_part") and len(args) == 2 and isinstance(args[0], Literal):
-            apply = args[1].trunc if name == "date_trunc" else args[1].extract
-            return self._in_unit(node, apply, str(args[0].value))
         if name not in _FUNCTIONS:
-            known = ", ".join(sorted([*_FUNCTIONS, "date_part", "date_trunc"]))
+            known = ", ".join(sorted(each for each in _FUNCTIONS if not each.endswith("_from")))
             raise self._refusal(node, f"there is no function {name}(); the functions are {known}")
         least, most, build = _FUNCTIONS[name]
         if not least <= len(args) <= most:
             wanted = str(least) if least == most else f"{least} to {most}"
             raise self._refusal(node, f"{name}() takes {wanted} arguments, not {len(args)}")
-        return build(*args)
+        return self._located(node, build, *args)
 
-    def _in_unit(self, node: Node, apply: Callable[[str], Expr], unit: str) -> Expr:
+    def _located(self, node: Node, build: Callable[..., Expr], *args: object) -> Expr:
         try:
-            return apply(unit)
+            return build(*args)
         except PredicateError as error:
             raise self._refusal(node, error.message) from error
 
@@ -286,6 +351,10 @@ _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {
     "Is": Translator._is,
     "Between": Translator._between,
     "Like": Translator._like,
+    "ILike": Translator._like,
+    "Escape": Translator._escape,
+    "NullSafeEQ": Translator._distinct,
+    "NullSafeNEQ": Translator._distinct,
     "In": Translator._in,
     "Column": Translator._column,
     "Literal": Translator._literal,

@@ -1,8 +1,8 @@
 """Text in, expressions out: WHERE predicates, SET lists and output columns.
 
 Rules of the file: text becomes a tree here and travels no further; constants
-in it end up as parameters like any others. Parsing is the work of sqlglot, an
-extra (``crescando[sql]``), behind the lexer's checks in front and an allow-list
+in it end up as parameters like any others. Parsing is the work of sqlglot,
+imported on first use, behind the lexer's checks in front and an allow-list
 behind (`crescando.sql.translate`). Text that is refused says where.
 """
 
@@ -12,10 +12,20 @@ from collections.abc import Mapping, Sequence
 from functools import lru_cache
 from typing import Any
 
-from crescando.client.expression import Call, Expr, Literal, Membership, Placeholder
+from crescando.client.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Identifier,
+    Literal,
+    Membership,
+    Placeholder,
+    resolve,
+)
 from crescando.client.slot import bindings, placeholders
 from crescando.errors import PredicateError
 from crescando.sql.lexer import Source, Token, check_chains, tokenize, write_out
+from crescando.sql.syntax import rewritten
 from crescando.sql.translate import Translator
 
 
@@ -34,8 +44,7 @@ def parse_where(text: str, first_positional: int = 0) -> Expr:
     Raises
     ------
     PredicateError
-        With text and position, if it is malformed or not offered; without a
-        position, if the extra is not installed.
+        With text and position, if it is malformed or not offered.
 
     Examples
     --------
@@ -57,8 +66,10 @@ def parse_expression(text: str, params: Sequence[object] | Mapping[str, object] 
     return substitute(expression, params)
 
 
-def parse_assignments(text: str) -> tuple[tuple[str, Expr], ...]:
+def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, Expr], ...]:
     """Give the columns and expressions of a SET list: ``status = ?, delay = delay + 5``.
+
+    Unquoted targets are resolved against the column `names`.
 
     Raises
     ------
@@ -70,11 +81,13 @@ def parse_assignments(text: str) -> tuple[tuple[str, Expr], ...]:
     for tokens in _split(tokenize(text), text):
         if len(tokens) < 3 or tokens[0].kind not in ("word", "quoted") or tokens[1].text != "=":
             raise PredicateError("SET is a list of: column = expression", text, tokens[0].start)
-        assignments.append((_name(tokens[0]), _parse(tokens[2:], text, n_positional)))
+        target = (Identifier if tokens[0].kind == "word" else ColumnName)(_name(tokens[0]))
+        assignments.append((resolve(target, names), _parse(tokens[2:], text, n_positional)))
         n_positional += sum(token.kind == "positional" for token in tokens)
     return tuple(assignments)
 
 
+@lru_cache(maxsize=4096)
 def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
     """Give name and expression of an output column: ``upper(origin) AS o``, or without a name.
 
@@ -141,6 +154,7 @@ def _name(token: Token) -> str:
 
 
 def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
+    tokens = rewritten(tokens)
     check_chains(tokens, text)
     source = write_out(tokens, text, first_positional)
     try:
@@ -150,16 +164,10 @@ def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
 
 
 def _tree(source: Source) -> Any:
-    try:
-        import sqlglot
-        from sqlglot import expressions
-        from sqlglot.errors import ParseError, SqlglotError
-    except ImportError as error:
-        raise PredicateError(
-            "predicates as text need the extra 'sql' (pip install 'crescando[sql]'); "
-            "expressions such as col('origin') == 'JFK' need nothing",
-            source.original,
-        ) from error
+    import sqlglot
+    from sqlglot import expressions
+    from sqlglot.errors import ParseError, SqlglotError
+
     try:
         return sqlglot.parse_one(source.text, into=expressions.Condition)
     except ParseError as error:

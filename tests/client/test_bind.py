@@ -92,13 +92,11 @@ def test_instants_are_utc_microseconds_whatever_their_zone() -> None:
         (col("day") == "2013-7-4", "YYYY-MM-DD"),
         (col("day") == "2013-02-30", "YYYY-MM-DD"),
         (col("day").isin(["x"]), "YYYY-MM-DD"),
-        (col("departs") > "2013-07-04 18:00:00", "naive"),
-        (col("departs") > dt.date(2013, 7, 4), "timestamp"),
-        (col("day") > JULY, "date"),
+        (col("departs") > JULY.replace(tzinfo=None), r"naive.*timezone\.utc"),
         (col("origin") == 5, "string"),
         (col("delay") == "5", "int16"),
         (col("delay") == lit(True), "bool"),
-        (col("cancelled") == 1, "bool"),
+        (col("cancelled") == 2, "bool"),
         (col("origin").isin([1]), "string"),
         (col("origin") == col("delay"), "cast"),
         (col("delay") + "x" > 1, "numbers"),
@@ -243,10 +241,7 @@ def test_python_and_sql_division_are_different_operators() -> None:
         assert term.args[0].op == op
 
 
-def test_round_is_for_output_only() -> None:
-    with pytest.raises(PredicateError, match="selected columns"):
-        bound(col("fare").round(2) == 1.0)
-
+def test_round_of_a_float_is_a_float() -> None:
     template = Template(Kind.READ, None, (("fare", col("fare").round(2)),))
     assert Prepared(template, BOUND).requests([()])[0].shape.projections[0].term.type is DataType.FLOAT64
 
@@ -269,7 +264,7 @@ def update(**assignments) -> Template:
         ({"departs": "2013-07-04T18:00:00"}, "naive"),
         ({"weight": 1e39}, "float32"),
         ({"fare": 2**53 + 1}, "exact"),
-        ({"cancelled": 1}, "bool"),
+        ({"cancelled": 2}, "bool"),
     ],
 )
 def test_assigned_constants_must_fit(assignments, said: str) -> None:

@@ -159,7 +159,7 @@ def test_wide_decimal_is_inferred_with_a_scale_that_holds_its_values(number, dec
         ("price = -9.99", "=", DataType.decimal(18, 2), -999),
         ("price < 5", "<", DataType.decimal(18, 2), 500),
         ("price = 9.999", "=", DataType.decimal(18, 3), 9999),
-        ("price = 1e2", "=", DataType.FLOAT64, 100.0),
+        ("price = 1e2", "=", DataType.decimal(18, 2), 10_000),
         ("fare = 9.99", "=", DataType.FLOAT64, 9.99),
         ("seats < 2.5", "<", DataType.FLOAT64, 2.5),
         ("price in (1, 2.50, 3.333)", "in", DataType.decimal(18, 2), (100, 250)),

@@ -114,7 +114,7 @@ def test_deep_nesting_is_refused_when_built() -> None:
     [
         (decimal.Decimal("nan"), "float"),
         (dt.time(1), "datetime"),
-        (dt.timedelta(1), "date_add"),
+        (np.timedelta64(1, "D"), "divide"),
         ([1], "isin"),
         ({"a": 1}, "column"),
         (object(), "datetime with a zone"),
@@ -123,11 +123,6 @@ def test_deep_nesting_is_refused_when_built() -> None:
 def test_values_of_no_column_type_are_refused_with_the_substitute(value: object, fix: str) -> None:
     with pytest.raises(TypeMismatchError, match=fix):
         lit(value)
-
-
-def test_naive_datetime_is_refused_with_the_fix() -> None:
-    with pytest.raises(TypeMismatchError, match=r"naive.*timezone\.utc"):
-        assert a > dt.datetime(2013, 1, 1)
 
 
 def test_numpy_instants_are_utc() -> None:
@@ -140,9 +135,9 @@ def test_numpy_instants_are_utc() -> None:
     assert day.value == dt.date(2013, 1, 1)
 
 
-@pytest.mark.parametrize("unit", ["week", ""])
+@pytest.mark.parametrize("unit", ["eon", ""])
 def test_unknown_units_are_refused(unit: str) -> None:
-    with pytest.raises(PredicateError, match="year, month"):
+    with pytest.raises(PredicateError, match="year, quarter"):
         a.trunc(unit)
 
 

@@ -248,7 +248,7 @@ def test_an_answer_can_be_inserted_again(flights: Table, form: str) -> None:
         "arrow": lambda: pa.table(answer),
     }[form]()
 
-    copy.insert(rows).result()
+    copy.insert(rows, nan_is_null=False).result()
 
     assert repr(copy.select(order_by="id").rows()) == repr(answer.rows())
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import builtins
 import sys
 from contextlib import suppress
 
@@ -123,16 +122,20 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a = (SELECT 1)", None, "."),
         ("EXISTS (SELECT 1)", None, "."),
         ("nextval() = 1", 0, "no function"),
-        ("pow(a, 2) = 1", 0, "no function"),
+        ("cosh(a, 2) = 1", 0, "no function"),
         ("abs(a, 2) = 1", 0, "takes 1"),
         ("count(*) > 1", None, "."),
         ("CAST(a AS blob) = 1", 10, "not a type"),
         ("CAST(a AS varchar(3)) = 'x'", None, "without arguments"),
         ("d = DATE '2013-7-4'", 9, "YYYY-MM-DD"),
-        ("d = TIMESTAMP '2013-07-04 18:00:00'", 14, "naive"),
-        ("a LIKE 'x' ESCAPE '!'", 11, "."),
+        ("d = TIMESTAMP '2013-07-04 25:00:00'", 14, "not a timestamp"),
+        ("a = 'x' ESCAPE '!'", None, "."),
+        ("a ILIKE 'x' = b", 12, "chained"),
+        ("a + INTERVAL '1 eon'", 4, "unit 'eon'"),
+        ("a + INTERVAL 'soon'", 4, "not an interval"),
+        ("sum(a) > 1", 0, "aggregate"),
         ("a IS 3", 0, "IS tests"),
-        ("EXTRACT(week FROM a) = 1", None, "year, month"),
+        ("EXTRACT(eon FROM a) = 1", None, "year, quarter"),
         ("a = 'x' COLLATE nocase", 8, "."),
         ("a = ANY(?)", 4, "no function"),
         ("a = ? AND b = :x", 14, "not both"),
@@ -256,25 +259,11 @@ def test_malformed_set_lists_are_refused(text: str) -> None:
         parse_assignments(text)
 
 
-def test_a_missing_extra_is_named(monkeypatch: pytest.MonkeyPatch) -> None:
-    real = builtins.__import__
-
-    def without_sqlglot(name, *args, **kwargs):
-        if name.startswith("sqlglot"):
-            raise ImportError(name)
-        return real(name, *args, **kwargs)
-
-    monkeypatch.setattr(builtins, "__import__", without_sqlglot)
-
-    with pytest.raises(PredicateError, match=r"crescando\[sql\]"):
-        parse_where("a = 1 AND missing_extra = 2")
-
-
 WORDS = (
     "a b c AND OR NOT IN LIKE BETWEEN IS NULL TRUE UNKNOWN CASE WHEN THEN ELSE END CAST AS FROM date "
     "timestamp SELECT x' 'x' '' \"q\" 1 2.5 .5 1e3 ? :n ( ) , + - * / % || = <> < <= == :: ; -- /* & "
     "| ~ $ @ . [ ] { } \\ abs( coalesce( extract( year interval '1' day exists any collate 0x1 é \x00 "
-    "\ud800 🜚"
+    "ilike escape distinct trim( both position( substring( for \ud800 🜚"
 )
 
 
