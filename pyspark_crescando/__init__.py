@@ -26,9 +26,8 @@ from crescando.client.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark.catalog import declared_options, store_options, stored_options
 from crescando.spark.environment import driver_defaults
-from crescando.spark.files import once
 from crescando.spark.options import ReadOptions, WriteOptions, read_options, write_options
-from crescando.spark.reading import Piece, arrow_schema, condition, look_up, pin
+from crescando.spark.reading import Piece, arrow_schema, look_up, pin_frame
 from crescando.spark.streaming import (
     Epoch,
     abort_epoch,
@@ -37,7 +36,7 @@ from crescando.spark.streaming import (
     commit_epoch,
     stage_epoch,
 )
-from crescando.spark.types import check_read, spark_schema
+from crescando.spark.types import spark_schema
 from crescando.spark.writing import Staged, abort, begin, commit, stage
 
 __all__ = ["DefaultSource"]
@@ -112,11 +111,7 @@ class Reader(DataSourceReader):
     def partitions(self) -> Sequence[InputPartition]:
         """Pin the table, and give what each task is to read."""
         # If the session enables filter pushdown, Spark plans again for every query that has a filter.
-        return [InputPartition(piece) for piece in once(f"frame-{self.frame_id}", self._pin)]
-
-    def _pin(self) -> tuple[Piece, ...]:
-        columns = check_read(self.asked, look_up(self.options))
-        return pin(self.options, columns, condition(self.options.where))
+        return [InputPartition(piece) for piece in pin_frame(self.options, self.asked, self.frame_id)]
 
     def read(self, partition: InputPartition) -> Iterator[Any]:
         """Read one task's part."""

@@ -7,12 +7,13 @@ thing those processes have in common, and Spark removes it when the application 
 from __future__ import annotations
 
 import os
-import pickle
 import tempfile
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar
+
+from msgspec import msgpack
 
 T = TypeVar("T")
 
@@ -58,13 +59,13 @@ def recall(key: str) -> Any:
     """Return the value that `once` stored under a key, or None."""
     roots = _roots()
     try:
-        return pickle.loads((roots[-1] / _STATE / key).read_bytes()) if roots else None
+        return msgpack.decode((roots[-1] / _STATE / key).read_bytes()) if roots else None
     except FileNotFoundError:
         return None
 
 
 def once(key: str, compute: Callable[[], T]) -> T:
-    """Return the first value that any process on the driver's host computed for a key."""
+    """Return the first value that any process on the driver's host computed for a key; plain data only."""
     roots = _roots()
     if not roots:
         return compute()
@@ -72,7 +73,7 @@ def once(key: str, compute: Callable[[], T]) -> T:
     if not path.exists():
         path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
         with tempfile.NamedTemporaryFile(dir=path.parent) as draft:
-            pickle.dump(compute(), draft)
+            draft.write(msgpack.encode(compute()))
             draft.flush()
             # Unlike a rename, a link never replaces the value of a concurrent planner.
             with suppress(FileExistsError):

@@ -19,7 +19,9 @@ from crescando.client.textual import expr
 from crescando.errors import SnapshotExpiredError
 from crescando.schema import TableSchema
 from crescando.spark.connections import Place, connected
+from crescando.spark.files import once
 from crescando.spark.options import ReadOptions
+from crescando.spark.types import check_read
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
@@ -114,6 +116,20 @@ def pin(
             Piece(options.place, ticket, part.encode(), names, where, options.timeout_s)
             for part in pinned.parts(options.table, n_parts)
         )
+
+
+def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[Piece, ...]:
+    """Pin the table when a frame is first planned, and return the same pieces for every later plan."""
+    where = condition(options.where)
+
+    def first_plan() -> list[list[Any]]:
+        columns = check_read(schema, look_up(options))
+        return [[piece.ticket, piece.part, columns] for piece in pin(options, columns, where)]
+
+    return tuple(
+        Piece(options.place, ticket, part, tuple(columns), where, options.timeout_s)
+        for ticket, part, columns in once(f"frame-{frame_id}", first_plan)
+    )
 
 
 def arrow_schema(schema: StructType) -> Any:

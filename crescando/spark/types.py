@@ -320,7 +320,9 @@ def check_write(
         if type(field.dataType).__name__ == "NullType" and definition.nullable:
             continue
         kind = data_type(field.dataType, field.name)
-        if not (fits(kind, definition.type) or (kind.is_decimal and definition.type.is_exact)):
+        target = definition.type
+        is_checked_by_value = kind.is_exact and target.is_exact and (kind.is_decimal or target.is_decimal)
+        if not (fits(kind, target) or is_checked_by_value):
             meant = spark_type(definition.type).simpleString()
             raise TypeMismatchError(
                 f"column {field.name!r} of the frame is {field.dataType.simpleString()}, and of table "

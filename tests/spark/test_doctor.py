@@ -43,7 +43,7 @@ def test_a_good_host_has_no_fault(capsys: pytest.CaptureFixture[str]) -> None:
         ("pyspark", "5.0.0", "warning", "is newer than what was tried"),
         ("pyspark", None, "fault", "is not installed"),
         ("pandas", "3.0.1", "fault", "versions below 3"),
-        ("pyarrow", "15.0.0", "fault", "is older than 16"),
+        ("pyarrow", "15.0.0", "fault", "is older than 18"),
         ("pyarrow", None, "fault", "is not installed"),
     ],
 )

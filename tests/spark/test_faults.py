@@ -234,7 +234,7 @@ def test_an_attempt_that_ends_after_the_commit_changes_nothing(
     late = store.stage(ticket, 0, 1)
     late.write([{"id": -1, "amount": 0, "note": "late"}])
     rows = frame(spark).mapInArrow(
-        partial(_staged, options.place, ticket.encode(), PATIENCE_S),
+        partial(_staged, options.place, ticket.encode(), frame(spark).columns, PATIENCE_S),
         "partition int, receipt binary, fault string",
     )
     commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows.collect()])
@@ -286,7 +286,7 @@ def test_moves_and_deaths_while_a_load_is_staged(
     options = write_options({**at, "table": "t"})
     ticket = begin(options, frame(spark).schema)
     rows = frame(spark).mapInArrow(
-        partial(_staged, options.place, ticket.encode(), PATIENCE_S),
+        partial(_staged, options.place, ticket.encode(), frame(spark).columns, PATIENCE_S),
         "partition int, receipt binary, fault string",
     )
     staged = [Staged(row[0], bytes(row[1]), row[2]) for row in rows.collect()]

@@ -24,7 +24,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.spark import extract, load, lookup, update_from
+from crescando.spark import extract, load, lookup, table_schema, update_from
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
@@ -296,3 +296,11 @@ def test_a_missing_table_is_created_and_takes_every_value_that_fits(spark, at, s
         assert found.collect() == [(*wanted[0], 0.5)]
     finally:
         spark.conf.set("spark.sql.session.timeZone", "UTC")
+
+
+def test_a_table_like_a_frame_has_the_types_of_table_schema(spark, store):
+    df = spark.sql("SELECT 1 AS id, now() AS at, localtimestamp() AS wall, 1::decimal(38,18) AS price")
+    alike = store.create_table(fresh("alike"), like=df, primary_key="id").schema
+    wanted = [("id", "int32"), ("at", "timestamp"), ("wall", "timestamp_ntz"), ("price", "decimal(18,9)")]
+    for schema in (alike, table_schema("t", df, primary_key="id")):
+        assert [(column.name, column.type.value) for column in schema.columns] == wanted
