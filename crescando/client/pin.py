@@ -305,8 +305,9 @@ def read_pinned(
             "pass the ticket of a pinned snapshot and one of its parts, as pinned.ticket and "
             "pinned.parts(table) give them; bytes are read by PinTicket.decode and PinnedPart.decode"
         )
+    schema = ticket.schema(part.table)
     prepared = Prepared(
-        read_template(columns, where), ticket.schema(part.table), desk.backend.request_bytes_max
+        read_template(columns, where, schema.column_names), schema, desk.backend.request_bytes_max
     )
     request = prepared.request(params)
     if not intersect(request.ranges, (part.key_range,)):

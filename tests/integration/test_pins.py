@@ -252,3 +252,13 @@ def test_what_pins_keep_is_told() -> None:
     health = Health("flights", (described,), None, None)
     assert "1 pins for which 0.0 MiB are kept" in str(health)
     assert health.to_json()["nodes"][0]["counters"]["pins"] == 1
+
+
+@pytest.mark.parametrize("columns", ["*", ["id", "First Name"]])
+def test_pinned_read_takes_the_column_spellings_of_select(columns):
+    rows = [{"id": 1, "First Name": "Ann"}]
+    with crescando.open() as store:
+        store.create_table("t", like=rows, primary_key="id").insert(rows).result()
+        with store.pin("t") as pinned:
+            pages = [store.read_pinned(pinned.ticket, part, columns=columns) for part in pinned.parts("t")]
+            assert [row for part in pages for page in part for row in page.dicts()] == rows
