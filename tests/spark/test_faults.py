@@ -210,7 +210,7 @@ def staged_twice(place: Any, ticket: bytes, batches: Batches) -> Iterator[Any]:
     kept = list(batches)
     stage(place, LoadTicket.decode(ticket), kept[: len(kept) // 2], PATIENCE_S)
     stage(place, LoadTicket.decode(ticket), kept, PATIENCE_S)
-    yield from _staged(place, ticket, PATIENCE_S, kept)
+    yield from _staged(place, ticket, kept[0].schema.names, PATIENCE_S, kept)
 
 
 def test_attempts_that_spark_does_not_name_do_not_count(
