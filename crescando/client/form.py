@@ -62,7 +62,7 @@ def _form(expression: Expr, found: list[Value]) -> Hashable:
         assert isinstance(expression, Call)
         return (expression.op, expression.target, *[_form(arg, found) for arg in expression.args])
     if isinstance(expression, ColumnName):
-        return (kind, expression.name)
+        return (kind is ColumnName, expression.name)
     if isinstance(expression, Literal):
         found.append(expression.value)
         if len(found) > CONSTANTS_MAX:

@@ -276,7 +276,9 @@ def _request(origin: _Origin, params: Params) -> Request:
         form, constants = form_of(template)
         key = (origin.schema.id, origin.schema.version, form)
         prepared = origin.desk.statement(key, lambda: origin.prepare(without_constants(template)))
-        return prepared.request(by_key(params) | constants)
+        values = by_key(params)
+        values.update(constants)
+        return prepared.request(values)
     except (StatementError, TooManyConstants):
         # Bound as written, it either works or reports the error in the user's own terms.
         return origin.prepare(template).request(params)

@@ -359,7 +359,7 @@ def _bound_value(value: object) -> Value:
     if type(value) is int and INT64_MIN <= value <= INT64_MAX:
         return value
     if isinstance(value, (list, tuple, set, frozenset, range)) or (
-        not isinstance(value, memoryview) and getattr(value, "shape", ())
+        not isinstance(value, memoryview) and getattr(value, "shape", None)
     ):
         return tuple(normalise(each) for each in value)  # type: ignore[attr-defined]
     return normalise(value)
