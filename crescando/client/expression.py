@@ -156,6 +156,12 @@ class Expr:
     def __abs__(self) -> Expr:
         return call("abs", self)
 
+    def __round__(self, digits: int = 0) -> Expr:
+        return call("round", self, digits)
+
+    def __pow__(self, exponent: Operand) -> Expr:
+        return call("power", self, exponent)
+
     # Predicates.
     def isin(self, values: Iterable[object] | Placeholder) -> Expr:
         """Test membership in a list of constants, as SQL's IN does.

@@ -13,6 +13,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from typing import Any
 
+import numpy as np
+
 from crescando.client.constant import INT64_MAX
 from crescando.client.expression import Aliased, ColumnName, Expr, Identifier, Operand, Ordering, lit, resolve
 from crescando.client.slot import placeholders
@@ -257,9 +259,11 @@ def limit_of(limit: int | None, offset: int) -> Expr | None:
         If one of them is no number of rows.
     """
     for name, number in (("limit", limit), ("offset", offset)):
-        if number is not None and (isinstance(number, bool) or not isinstance(number, int) or number < 0):
+        if number is not None and (
+            isinstance(number, bool) or not isinstance(number, int | np.integer) or number < 0
+        ):
             raise PredicateError(f"{name} is a number of rows, not {number!r}")
-    return None if limit is None else lit(min(limit + offset, INT64_MAX))
+    return None if limit is None else lit(min(int(limit) + int(offset), INT64_MAX))
 
 
 def _items(argument: Any, names: Names) -> Iterator[Any]:

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from types import FrameType
 from typing import Any
 
+import numpy as np
 import pytest
 
 import crescando
@@ -471,3 +472,13 @@ def test_an_interrupt_while_waiting_leaves_the_store_usable(store: crescando.Sto
 def test_the_default_store_says_that_nothing_is_kept(store: crescando.Store) -> None:
     assert "in memory, nothing kept" in repr(store)
     assert COUNTERS.name in store.tables()
+
+
+def test_numpy_limits_and_python_number_operators():
+    rows = {"id": [1, 2, 3], "x": [0.5, 1.25, 2.0]}
+    x = crescando.col("x")
+    with crescando.open() as store:
+        table = store.create_table("t", like=rows, primary_key="id")
+        table.insert(rows).result()
+        answer = table.select([round(x, 1), x**2], order_by="id", limit=np.int64(1), offset=np.int64(1))
+        assert answer.rows() == [(1.3, 1.5625)]
