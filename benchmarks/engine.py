@@ -26,7 +26,7 @@ from benchmarks.scans import clients, loading, plots, reads, volume, writes
 from benchmarks.scans.plan import QUICK, Plan, Stock, tiny
 from benchmarks.verdicts import Outcome, outcome
 from crescando.engine import kernels
-from crescando.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_interpreter
+from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_interpreter
 from crescando.warming import warm_kernels
 
 MEASURES: dict[str, Callable[[Stock], Outcome]] = {

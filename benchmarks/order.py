@@ -22,7 +22,7 @@ if __package__ in (None, ""):
 from benchmarks.ordering import failover, measures
 from benchmarks.ordering.event_loop import loop_name, run
 from benchmarks.report import machine, out_path, parser_of, progress, publish
-from crescando.interpreter import tune_interpreter
+from crescando.runtime.interpreter import tune_interpreter
 
 KEYS = tuple(f"M{number}" for number in range(1, 10))
 

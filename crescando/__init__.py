@@ -14,26 +14,27 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from crescando import errors
-from crescando.client import agg, functions
-from crescando.client.answer import Answer
-from crescando.client.expression import Expr, col, lit, param
-from crescando.client.handles import ReadHandle, TransactionHandle, WriteHandle
-from crescando.client.inference import schema_from
-from crescando.client.load import Load, StagedPart
-from crescando.client.outcome import WriteResult
-from crescando.client.pin import Pinned
-from crescando.client.pinned import PinnedPart, PinTicket
+from crescando.client import agg
+from crescando.client.binder.arguments import expr
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.pin import Pinned
+from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
+from crescando.client.data.answer import Answer
+from crescando.client.data.inference import schema_from
+from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteHandle
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions import functions
+from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
-from crescando.client.textual import expr
-from crescando.client.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.transaction import Transaction
-from crescando.interpreter import tune_interpreter
+from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.runtime.interpreter import tune_interpreter
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 
 if TYPE_CHECKING:
-    from crescando.cluster import open
-    from crescando.remote import connect, connect_async
+    from crescando.cluster.embedded import open
+    from crescando.cluster.remote import connect, connect_async
 
 __version__ = "0.1.0"
 
@@ -79,11 +80,11 @@ __all__ = [
 def __getattr__(name: str) -> Any:
     # The composition root pulls in every layer; those who only build statements need none of it.
     if name == "open":
-        from crescando.cluster import open as open_store
+        from crescando.cluster.embedded import open as open_store
 
         return open_store
     if name in ("connect", "connect_async"):
-        from crescando import remote
+        from crescando.cluster import remote
 
         return getattr(remote, name)
     raise AttributeError(f"module 'crescando' has no attribute {name!r}")

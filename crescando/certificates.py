@@ -33,7 +33,7 @@ from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
 from crescando.errors import CredentialsError
-from crescando.permits import ROLES
+from crescando.protocol.authorization import ROLES
 from crescando.transport.causes import words_of
 from crescando.transport.credentials import REVOKED_FILE, FileCredentials, check_private
 from crescando.transport.handshake import CLUSTER

@@ -3,7 +3,7 @@
 Rules of the file: schemas are immutable values that travel inside the routing
 configuration (the catalog), so every class here encodes canonically and none
 of them touches data. What a partition function *does* lives in
-`crescando.engine.partition`.
+`crescando.engine.statement.partition`.
 """
 
 from __future__ import annotations

@@ -11,12 +11,12 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.engine.kv import KvEngine
 from crescando.engine.parallel import Workers
-from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import SpecError
-from crescando.roles.balancing import BalancingPolicy
-from crescando.roles.healing import HealingPolicy
 from crescando.roles.limits import ClientLimits, StorageLimits
-from crescando.roles.super import SuperTiming
+from crescando.roles.supervisor.balancing import BalancingPolicy
+from crescando.roles.supervisor.core import SuperTiming
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.ecast.limits import RouterLimits
 
 ENGINES: dict[str, Callable[[Workers], Engine]] = {

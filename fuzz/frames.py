@@ -24,8 +24,8 @@ from typing import Any
 
 import msgspec
 
-from crescando import wire
-from crescando.permits import PERMITS, ROLES, SENDERS
+from crescando.protocol import codec as wire
+from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
 from crescando.transport.base import Channel, Endpoint
 from crescando.transport.connection import Connection
 from crescando.transport.framing import FrameKind, header

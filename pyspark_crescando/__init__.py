@@ -22,7 +22,7 @@ from pyspark.sql.datasource import (
 )
 from pyspark.sql.types import StructType
 
-from crescando.client.tickets import LoadTicket
+from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark.catalog import declared_options, store_options, stored_options
 from crescando.spark.environment import driver_defaults

@@ -156,7 +156,7 @@ class Import:
 
 
 def module_name(path: str) -> str:
-    """Give the dotted name below ``crescando`` of a source path such as ``crescando/engine/scan.py``."""
+    """Give the dotted name below ``crescando`` of a source path such as ``crescando/engine/scan/engine.py``."""
     parts = PurePosixPath(path).with_suffix("").parts[1:]
     return ".".join(parts[:-1] if parts and parts[-1] == "__init__" else parts)
 

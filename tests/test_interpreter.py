@@ -8,7 +8,7 @@ import sys
 
 import pytest
 
-from crescando.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S
+from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S
 
 TUNED = """
 import gc, sys, crescando

@@ -10,9 +10,10 @@ from queue import SimpleQueue
 
 import pytest
 
-from crescando import scanning, seating
-from crescando.scanning import Team
-from crescando.seating import Seat
+from crescando.runtime import affinity as seating
+from crescando.runtime import scan_threads as scanning
+from crescando.runtime.affinity import Seat
+from crescando.runtime.scan_threads import Team
 
 moves = pytest.mark.skipif(
     sys.platform != "linux" or len(os.sched_getaffinity(0)) < 2, reason="threads cannot be moved"

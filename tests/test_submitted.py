@@ -9,8 +9,8 @@ from typing import Any
 
 import pytest
 
+from crescando.composition.client_queue import Submitted
 from crescando.errors import ClosedError
-from crescando.submitted import Submitted
 
 
 class Turns:

@@ -7,11 +7,11 @@ from typing import Any
 
 import pytest
 
-from crescando.client.base import Batch, Pending, ReadInParts
+from crescando.composition.unsettled import Unsettled
 from crescando.errors import OperationError
-from crescando.roles.completion import Executed
+from crescando.protocol.requests import Batch, Pending, ReadInParts
+from crescando.roles.client.tracking.completion import Executed
 from crescando.types import Position
-from crescando.unsettled import Unsettled
 
 GONE = OperationError("nobody knows")
 

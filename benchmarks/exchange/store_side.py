@@ -47,7 +47,7 @@ class Cluster:
 
     def __init__(self, storages: int, replication: int) -> None:
         from crescando.certificates import Authority
-        from crescando.clusterfile import read_cluster_file
+        from crescando.nodes.clusterfile import read_cluster_file
 
         self._group = Group("crescando", ROOM_BYTES)
         self._launcher: subprocess.Popen[str] | None = None

@@ -20,7 +20,7 @@ from benchmarks.moves.plan import LEVELS, Plan
 from benchmarks.moves.scaling import opened
 from benchmarks.report import progress
 from benchmarks.verdicts import Outcome, outcome
-from crescando.roles.super import SuperTiming
+from crescando.roles.supervisor.core import SuperTiming
 
 WIDTH_S = 0.2
 MOVE_S_MAX = 300.0

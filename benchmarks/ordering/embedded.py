@@ -7,13 +7,13 @@ import random
 from dataclasses import dataclass, field
 
 from benchmarks.ordering.cores import Destination, Sender
-from crescando.assembly import Assembly, Names
+from crescando.composition.assembly import Assembly, Names
 from crescando.consensus.multipaxos.timing import PaxosTiming
-from crescando.loop import Agenda
 from crescando.process import ProcessCore
-from crescando.pump import Pump
 from crescando.routing.ecast.application import Application
 from crescando.routing.rubberband.config import Rubberband
+from crescando.runtime.loop import Agenda
+from crescando.runtime.pump import Pump
 from crescando.spec import ClusterSpec
 from crescando.transport.base import Transport
 from crescando.transport.inprocess import InProcessHub

@@ -6,7 +6,7 @@ import asyncio
 from collections.abc import Coroutine
 from typing import Any, TypeVar
 
-from crescando.loop import new_event_loop
+from crescando.runtime.loop import new_event_loop
 
 T = TypeVar("T")
 

@@ -22,10 +22,10 @@ from benchmarks.ordering.node import transport_of
 from benchmarks.peers.lines import Lines
 from benchmarks.peers.processes import Group
 from crescando.certificates import Authority
-from crescando.loop import Agenda
-from crescando.nodes.places import AddressBook
-from crescando.roles.description import Place
+from crescando.nodes.address_book import AddressBook
+from crescando.protocol.discovery import Place
 from crescando.routing.ecast.application import Application
+from crescando.runtime.loop import Agenda
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 

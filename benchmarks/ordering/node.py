@@ -19,14 +19,14 @@ from typing import Any
 from benchmarks.ordering.cores import Destination
 from benchmarks.ordering.embedded import Processes, assembly_of
 from benchmarks.ordering.event_loop import run
-from crescando import wire
-from crescando.interpreter import tune_interpreter
-from crescando.loop import Agenda
-from crescando.nodes.places import AddressBook
+from crescando.nodes.address_book import AddressBook
 from crescando.process import ProcessCore
-from crescando.roles.description import Place
+from crescando.protocol import codec as wire
+from crescando.protocol.discovery import Place
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.router import Router
+from crescando.runtime.interpreter import tune_interpreter
+from crescando.runtime.loop import Agenda
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId

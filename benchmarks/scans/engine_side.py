@@ -24,19 +24,19 @@ from benchmarks.tickets.work import (
     Spans,
     TextSpans,
 )
-from crescando.client.arrow import arrow_table
-from crescando.client.columns import text_column
-from crescando.client.inference import schema_from
-from crescando.client.intake import take_in
-from crescando.client.loading import load_requests
-from crescando.client.template import bind_template
-from crescando.client.textual import read_template, update_template
+from crescando.client.binder.arguments import read_template, update_template
+from crescando.client.binder.template import bind_template
+from crescando.client.data.arrow import arrow_table
+from crescando.client.data.columns import text_column
+from crescando.client.data.inference import schema_from
+from crescando.client.data.intake import take_in
+from crescando.client.execution.inserts import load_requests
 from crescando.engine.base import Results, Rows
-from crescando.engine.operations import Entry, Operations
 from crescando.engine.plan import make_plan
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import PHYSICAL, Column, Kind, Operation, Shape
-from crescando.scanning import Team
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.operations import Entry, Operations
+from crescando.engine.statement.shape import PHYSICAL, Column, Kind, Operation, Shape
+from crescando.runtime.scan_threads import Team
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId, Scope
 

@@ -98,7 +98,7 @@ def resident_bytes() -> int:
 def load_once(n_rows: int, seed: int, trials: int) -> dict[str, Any]:
     """Load the same rows several times into new engines; measure the last one's memory and exports."""
     from benchmarks.scans.engine_side import EngineSide, slices_of
-    from crescando.engine.statement import encode_in_pieces
+    from crescando.engine.statement.shape import encode_in_pieces
     from crescando.types import KeyRange
 
     pa.set_cpu_count(1)

@@ -21,8 +21,8 @@ from benchmarks.scans.plan import Stock
 from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import OUTPUTS, Draw
 from benchmarks.verdicts import Goal, Outcome, judge, spread
-from crescando.engine.operations import Operations
-from crescando.engine.statement import Shape
+from crescando.engine.statement.operations import Operations
+from crescando.engine.statement.shape import Shape
 
 LARGE_ROWS = 6_000_000
 ARCS = 3

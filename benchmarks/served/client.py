@@ -29,9 +29,9 @@ from benchmarks.served.plan import CHANGE, KEY, READ, WRITES
 from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import OUTPUTS
 from crescando import agg
-from crescando.hosting import watch
-from crescando.interpreter import tune_interpreter
-from crescando.metering import Meter
+from crescando.composition.hosting import watch
+from crescando.runtime.interpreter import tune_interpreter
+from crescando.runtime.metering import Meter
 
 PIECE = 1 << 16
 """Rows of one insert."""

@@ -19,11 +19,11 @@ from dataclasses import dataclass
 from functools import partial
 
 from crescando.administration.plans import describe, share
-from crescando.backend import LoopBackend
-from crescando.client.flight import Desk
-from crescando.client.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
+from crescando.composition.backend import LoopBackend
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
-from crescando.roles.messages import Watch, Watched
+from crescando.protocol.messages import Watch, Watched
 from crescando.routing.rubberband.happenings import (
     Available,
     Began,

@@ -18,11 +18,11 @@ from dataclasses import dataclass, replace
 from crescando.administration.events import Chronicle
 from crescando.administration.plans import MovePlan, describe, plan_of
 from crescando.administration.progress import Progress, State, progress_of
-from crescando.administration.questions import Questions, Weighed
-from crescando.administration.wishes import Wish
-from crescando.backend import LoopBackend
-from crescando.client.flight import Desk
-from crescando.client.handles import ControlHandle
+from crescando.administration.queries import Questions, Weighed
+from crescando.administration.requests import Wish
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.handles import ControlHandle
+from crescando.composition.backend import LoopBackend
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from crescando.administration.wishes import Wish, able
+from crescando.administration.requests import Wish, able
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.rubberband.changes import Change, begun, place_of, target_of

@@ -6,7 +6,7 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.roles.copy_messages import CopyId, CopyProgress
+from crescando.protocol.migration import CopyId, CopyProgress
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.placement import Weight
 from crescando.types import ProcessId

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from crescando.backend import LoopBackend
-from crescando.client.answer import Answer
-from crescando.client.merging import rows_answer
+from crescando.client.data.answer import Answer
+from crescando.client.execution.merge import rows_answer
+from crescando.composition.backend import LoopBackend
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId
 

@@ -12,7 +12,7 @@ from types import MappingProxyType
 
 from crescando.administration.plans import describe, share
 from crescando.administration.progress import Progress
-from crescando.administration.wishes import standbys
+from crescando.administration.requests import standbys
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Transformation
 from crescando.routing.rubberband.messages import MessageId

@@ -23,8 +23,8 @@ from crescando.errors import SpecError
 
 if TYPE_CHECKING:
     from crescando.client.store import Store
-    from crescando.clusterfile import ClusterFile
-    from crescando.remote import RemoteCluster
+    from crescando.cluster.remote import RemoteCluster
+    from crescando.nodes.clusterfile import ClusterFile
     from crescando.types import ProcessId
 
 FILE = Path("cluster.toml")
@@ -127,9 +127,9 @@ def add_file(command: argparse.ArgumentParser) -> None:
 
 
 def _up(parsed: argparse.Namespace) -> int:
-    from crescando.clusterfile import read_cluster_file
+    from crescando.nodes.clusterfile import read_cluster_file
     from crescando.nodes.launcher import Launcher
-    from crescando.nodes.running import READY_S
+    from crescando.nodes.lifecycle import READY_S
 
     file = read_cluster_file(parsed.file)
     timeout_s = READY_S if parsed.timeout is None else parsed.timeout
@@ -154,7 +154,7 @@ def _up(parsed: argparse.Namespace) -> int:
 
 
 def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -> int:
-    from crescando.nodes.running import make_node, run_node
+    from crescando.nodes.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
     # Nobody remembers the former lives: the calendar gives a number above all of them.
@@ -169,7 +169,7 @@ def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -
 
 def _detached(file: ClusterFile, timeout_s: float) -> int:
     """Start a launcher of its own session, and return when it is ready."""
-    from crescando.nodes.runs import FOLDER, find_running, make_folder
+    from crescando.nodes.run_directory import FOLDER, find_running, make_folder
 
     folder = make_folder(FOLDER, file.name)
     # At its end, wherever that is: it may be cut.
@@ -198,8 +198,8 @@ def _detached(file: ClusterFile, timeout_s: float) -> int:
 
 def _end(launcher: subprocess.Popen[bytes], folder: Path) -> None:
     """End a launcher and its nodes, and see that its folder is gone: it may not have come that far."""
-    from crescando.nodes.running import END_S
-    from crescando.nodes.runs import is_held, remove
+    from crescando.nodes.lifecycle import END_S
+    from crescando.nodes.run_directory import is_held, remove
 
     launcher.terminate()
     try:
@@ -213,8 +213,8 @@ def _end(launcher: subprocess.Popen[bytes], folder: Path) -> None:
 
 
 def _down(parsed: argparse.Namespace) -> int:
-    from crescando.clusterfile import read_cluster_file
-    from crescando.nodes.runs import end_running, find_running
+    from crescando.nodes.clusterfile import read_cluster_file
+    from crescando.nodes.run_directory import end_running, find_running
 
     name = None if parsed.file is None else read_cluster_file(parsed.file).name
     running = find_running(name)
@@ -239,7 +239,7 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
     SpecError
         If no cluster runs here, or has a table of that name, which is somebody's.
     """
-    from crescando.nodes.runs import find_running
+    from crescando.nodes.run_directory import find_running
 
     running = find_running()
     if running is None:
@@ -271,7 +271,7 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 @contextmanager
 def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]:
     """Open a cluster's store as its administrator."""
-    from crescando.remote import connect
+    from crescando.cluster.remote import connect
 
     with connect(url_of(file), tls=folder / file.certificates, client=ADMIN) as store:
         yield store
@@ -305,8 +305,8 @@ def find_file(given: Path | None) -> tuple[ClusterFile, Path]:
     SpecError
         If there is none.
     """
-    from crescando.clusterfile import read_cluster_file
-    from crescando.nodes.runs import find_running
+    from crescando.nodes.clusterfile import read_cluster_file
+    from crescando.nodes.run_directory import find_running
 
     if given is not None:
         return read_cluster_file(given), Path.cwd()

@@ -8,9 +8,9 @@ sums and averages of floats are rounded once.
 
 from __future__ import annotations
 
-from crescando.client.expression import ColumnName
-from crescando.client.template import AggregateCall
-from crescando.client.textual import ExpressionLike, expression_of
+from crescando.client.binder.arguments import ExpressionLike, expression_of
+from crescando.client.binder.template import AggregateCall
+from crescando.client.expressions.expression import ColumnName
 
 
 def count(value: ExpressionLike | None = None) -> AggregateCall:

@@ -15,14 +15,13 @@ from typing import Any, Generic, TypeVar
 import msgspec
 import numpy as np
 
-from crescando.client.base import Explanation, Request
-from crescando.client.flight import Again, Catalog, Desk, Flight
-from crescando.client.form import TooManyConstants, form_of, without_constants
-from crescando.client.handles import ControlHandle, ReadHandle, WriteHandle
-from crescando.client.merging import Finish
-from crescando.client.slot import by_key
-from crescando.client.stretches import stretches
-from crescando.client.template import Params, Prepared, Template, bind_returning
+from crescando.client.binder.normalize import TooManyConstants, form_of, without_constants
+from crescando.client.binder.template import Params, Prepared, Template, bind_returning
+from crescando.client.execution.dispatcher import Again, Catalog, Desk, Flight
+from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
+from crescando.client.execution.merge import Finish
+from crescando.client.expressions.parameters import by_key
+from crescando.client.futures.slices import stretches
 from crescando.errors import (
     KeyUpdateError,
     PredicateError,
@@ -31,6 +30,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
+from crescando.protocol.requests import Explanation, Request
 from crescando.schema import TableSchema
 
 H = TypeVar("H", bound=ReadHandle[Any] | WriteHandle)

@@ -16,19 +16,11 @@ from pathlib import Path
 from types import TracebackType
 from typing import Any, Generic, Self, TypeVar
 
-from crescando.client.answer import Answer
-from crescando.client.base import Backend
-from crescando.client.flight import Catalog, Desk
-from crescando.client.handles import ControlHandle, TransactionHandle, WriteHandle
-from crescando.client.inference import schema_from
-from crescando.client.load import Load, StagedPart
-from crescando.client.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
-from crescando.client.pinned import PinnedPart, PinTicket
-from crescando.client.prepared import BoundOperation, submit_many
-from crescando.client.table import Table
-from crescando.client.template import Params
-from crescando.client.textual import Columns, Where
-from crescando.client.tickets import (
+from crescando.client.binder.arguments import Columns, Where
+from crescando.client.binder.template import Params
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.pin import LEASE_S_DEFAULT, Pinned, pin, read_pinned
+from crescando.client.bulk.tickets import (
     LoadRuleName,
     LoadTicket,
     LoadWriteName,
@@ -36,9 +28,17 @@ from crescando.client.tickets import (
     check_ticket,
     named,
 )
+from crescando.client.data.answer import Answer
+from crescando.client.data.inference import schema_from
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import ControlHandle, TransactionHandle, WriteHandle
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.prepared import BoundOperation, submit_many
+from crescando.client.table import Table
 from crescando.client.transaction import Transaction
-from crescando.client.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.errors import SpecError, StatementError, UnknownTableError
+from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.protocol.requests import Backend
 from crescando.schema import Partition, TableSchema
 from crescando.types import LoadId
 

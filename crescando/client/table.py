@@ -13,23 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, get_args
 
-from crescando.client.answer import Answer
-from crescando.client.base import Explanation, Isolation
-from crescando.client.flight import Desk
-from crescando.client.handles import ControlHandle, ReadHandle, WriteHandle
-from crescando.client.having import Clauses
-from crescando.client.intake import take_in
-from crescando.client.loading import load_again, load_requests
-from crescando.client.merging import count_answer, groups_answer, rows_answer
-from crescando.client.prepared import SCHEMA_ERRORS, Build, PreparedStatement, Statement, submit_once
-from crescando.client.template import (
-    AggregateCall,
-    Params,
-    Template,
-    bind_returning,
-    group_columns,
-)
-from crescando.client.textual import (
+from crescando.client.binder.arguments import (
     Columns,
     OrderBy,
     Returning,
@@ -46,8 +30,24 @@ from crescando.client.textual import (
     update_template,
     with_sort_keys,
 )
-from crescando.engine.statement import Kind
+from crescando.client.binder.template import (
+    AggregateCall,
+    Params,
+    Template,
+    bind_returning,
+    group_columns,
+)
+from crescando.client.data.answer import Answer
+from crescando.client.data.intake import take_in
+from crescando.client.execution.clauses import Clauses
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
+from crescando.client.execution.inserts import load_again, load_requests
+from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
+from crescando.client.prepared import SCHEMA_ERRORS, Build, PreparedStatement, Statement, submit_once
+from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, StatementError
+from crescando.protocol.requests import Explanation, Isolation
 from crescando.schema import TableSchema
 
 RECHECK_S = 1.0

@@ -14,17 +14,17 @@ from collections.abc import Callable, Hashable, Sequence
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
-from crescando.client.base import Request, Step, WriteOutcome
-from crescando.client.flight import Again, Catalog, Desk, Flight
-from crescando.client.handles import TransactionHandle, WriteHandle
-from crescando.client.loading import ROWS_MAX
+from crescando.client.binder.sizes import checked_size
+from crescando.client.execution.dispatcher import Again, Catalog, Desk, Flight
+from crescando.client.execution.handles import TransactionHandle, WriteHandle
+from crescando.client.execution.inserts import ROWS_MAX
+from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
-from crescando.client.sizes import checked_size
 from crescando.client.table import Table
-from crescando.client.waiting import Steps
-from crescando.engine.ranges import merge_neighbours, unite
-from crescando.engine.statement import STEPS_MAX, Column, Kind
+from crescando.engine.statement.ranges import merge_neighbours, unite
+from crescando.engine.statement.shape import STEPS_MAX, Column, Kind
 from crescando.errors import RefusedError, StatementError
+from crescando.protocol.requests import Request, Step, WriteOutcome
 
 V = TypeVar("V")
 

@@ -14,11 +14,11 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.aggregate import States, column_bytes
-from crescando.engine.loads import LoadRecords
-from crescando.engine.operations import Entry
-from crescando.engine.statement import Column, Scalar, Shape
-from crescando.engine.written import Written
+from crescando.engine.expressions.aggregate import States, column_bytes
+from crescando.engine.statement.load_steps import LoadRecords
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Column, Scalar, Shape
+from crescando.engine.write_results import Written
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
 
@@ -80,7 +80,7 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     keys : tuple of Column
         The grouping terms' values, one row per group; empty if the shape does not group.
     states : tuple of States
-        One per aggregate; merged by `engine.grouping`.
+        One per aggregate; merged by `engine.expressions.grouping`.
     part : int
     has_more : bool
         As of `Rows`.
@@ -336,7 +336,7 @@ object as long as nothing has changed. Called between two blocks."""
 
 
 class Engine(Protocol):
-    """Executes operations in order; see `crescando.engine.scan` for the shared scan."""
+    """Executes operations in order; see `crescando.engine.scan.engine` for the shared scan."""
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
         """State the ring arcs whose rows this engine holds: disjoint, ascending, not wrapping.
@@ -402,7 +402,7 @@ class Engine(Protocol):
             every write executed before. A run stands for its operations one after the
             other, interleaved ones for theirs in the order of their places. The writes of
             a transaction share a position and follow one another; if one of them cannot be
-            executed at all, none is. The steps of a load are told as `engine.loads.LoadStep` says.
+            executed at all, none is. The steps of a load are told as `engine.statement.load_steps.LoadStep` says.
         cancelled : callable, optional
             Reads that it gives may be left unanswered; nothing else depends on it.
 

@@ -14,8 +14,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.texts import mix
-from crescando.engine.partition import canonical_words, hash_list
-from crescando.engine.statement import Column
+from crescando.engine.statement.partition import canonical_words, hash_list
+from crescando.engine.statement.shape import Column
 
 U64 = NDArray[np.uint64]
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from crescando.engine.statement import Apply, ColumnRef, Kind, Parameter, Shape, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
 from crescando.schema import TableSchema
 
@@ -86,7 +86,7 @@ class Composite:
 class Computed:
     """Comparisons of one computed term with constants, all of which must hold.
 
-    Unlike a column a term can be an ERROR; see `engine.computed`.
+    Unlike a column a term can be an ERROR; see `engine.scan.match.computed`.
 
     Attributes
     ----------

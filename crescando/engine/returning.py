@@ -13,10 +13,10 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.engine.frame import Source
-from crescando.engine.keys import I64, Mask
-from crescando.engine.statement import Column, Returned
-from crescando.engine.values import Value, concatenate, to_column
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.frame import Source
+from crescando.engine.expressions.values import Value, concatenate, to_column
+from crescando.engine.statement.shape import Column, Returned
 
 RETURNED_MAX = 1 << 16
 """Rows that one write returns from one arc. Every owner keeps them until the client has

@@ -15,7 +15,7 @@ from collections.abc import Iterator, Sequence
 import msgspec
 
 from crescando.engine.base import Failed
-from crescando.engine.statement import Operation
+from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 STEP_ROWS = 1 << 32

@@ -16,11 +16,11 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.base import Piece
-from crescando.engine.constants import is_single
-from crescando.engine.functions import CAST, aggregate_type, is_assignable, result_type
+from crescando.engine.expressions.constants import is_single
 from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.loads import Begin, LoadWrite
-from crescando.engine.statement import (
+from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
+from crescando.engine.statement.load_steps import Begin, LoadWrite
+from crescando.engine.statement.shape import (
     PHYSICAL,
     Apply,
     Column,

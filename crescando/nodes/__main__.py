@@ -16,9 +16,9 @@ import threading
 import time
 from collections.abc import Sequence
 
-from crescando.clusterfile import read_cluster_file
 from crescando.errors import CrescandoError
-from crescando.nodes.running import END_S, FAILED, make_node, run_node
+from crescando.nodes.clusterfile import read_cluster_file
+from crescando.nodes.lifecycle import END_S, FAILED, make_node, run_node
 
 
 def main(arguments: Sequence[str] | None = None) -> int:

@@ -22,12 +22,12 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
-from crescando.clusterfile import ClusterFile, Seat
 from crescando.errors import CrescandoError
+from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for, client_credentials, file_of
 from crescando.nodes.health import Health, NodeHealth, look
-from crescando.nodes.looks import VERSION
-from crescando.nodes.runs import FOLDER
+from crescando.nodes.inspection import VERSION
+from crescando.nodes.run_directory import FOLDER
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import VARIABLE, compiling
 

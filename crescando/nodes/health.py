@@ -10,10 +10,10 @@ from collections.abc import Iterator, Mapping, Set
 from dataclasses import dataclass
 from typing import Any
 
-from crescando.clusterfile import ClusterFile, Seat
 from crescando.errors import RemoteProtocolError
-from crescando.nodes.asking import Heard, describe_all
-from crescando.roles.description import Described, Hosts
+from crescando.nodes.clusterfile import ClusterFile, Seat
+from crescando.nodes.discovery import Heard, describe_all
+from crescando.protocol.discovery import Described, Hosts
 from crescando.routing.rubberband.config import Rubberband
 from crescando.transport.credentials import FileCredentials
 from crescando.types import ProcessId

@@ -24,13 +24,13 @@ from typing import Any
 
 import msgspec
 
-from crescando.clusterfile import ClusterFile, Seat
 from crescando.errors import CrescandoError, DeadlineError, SpecError
+from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for
+from crescando.nodes.lifecycle import END_S, READY_S
 from crescando.nodes.logs import cut_logs, last_lines
-from crescando.nodes.running import END_S, READY_S
-from crescando.nodes.runs import FOLDER, LOOK_S, Running, remove, take, write_record
-from crescando.roles.following import LEFT
+from crescando.nodes.run_directory import FOLDER, LOOK_S, Running, remove, take, write_record
+from crescando.roles.membership import LEFT
 from crescando.warming import compiling
 
 RESTART_S = 1.0

@@ -1,7 +1,7 @@
 """A node: one operating-system process that runs one process of a cluster over TLS.
 
 Rules of the file: a node listens before its process begins, and answers for it
-from then on (`roles.description`). A first life begins with the cluster; a later
+from then on (`protocol.discovery`). A first life begins with the cluster; a later
 one asks the routers who they are by now, and joins. The first routers begin when
 all of them listen, and supers when everybody whom they are to look after has been
 there once: who is only about to start must not be taken for dead.
@@ -19,19 +19,19 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any
 
-from crescando import wire
-from crescando.assembly import Assembly
-from crescando.clusterfile import ClusterFile, Seat, read_cluster_file
+from crescando.composition.assembly import Assembly
+from crescando.composition.hosting import Processes
 from crescando.errors import CrescandoError, DeadlineError, SpecError
-from crescando.hosting import Processes
-from crescando.loop import LoopThread, new_event_loop
-from crescando.metering import Meter
-from crescando.nodes.asking import Asking
-from crescando.nodes.looks import describe_processes
-from crescando.nodes.places import AddressBook, places_of
+from crescando.nodes.address_book import AddressBook, places_of
+from crescando.nodes.clusterfile import ClusterFile, Seat, read_cluster_file
+from crescando.nodes.discovery import Asking
+from crescando.nodes.inspection import describe_processes
 from crescando.process import ProcessCore
-from crescando.roles.description import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
-from crescando.scanning import ScanThreads, Team
+from crescando.protocol import codec as wire
+from crescando.protocol.discovery import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
+from crescando.runtime.loop import LoopThread, new_event_loop
+from crescando.runtime.metering import Meter
+from crescando.runtime.scan_threads import ScanThreads, Team
 from crescando.spec import ENGINES
 from crescando.transport.causes import words_of
 from crescando.transport.credentials import Credentials

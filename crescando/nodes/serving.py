@@ -11,13 +11,13 @@ import asyncio
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
-from crescando import wire
+from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
-from crescando.hosting import Processes
-from crescando.loop import LoopThread
-from crescando.nodes.looks import describe_processes
-from crescando.pump import Pump
-from crescando.roles.description import NODE, ChangeRouters, Described, Describer, Place, node_of
+from crescando.nodes.inspection import describe_processes
+from crescando.protocol import codec as wire
+from crescando.protocol.discovery import NODE, ChangeRouters, Described, Describer, Place, node_of
+from crescando.runtime.loop import LoopThread
+from crescando.runtime.pump import Pump
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.joint import JointTransport

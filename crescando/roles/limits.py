@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from crescando.client.base import REQUEST_BYTES_MAX
-from crescando.roles.costs import CYCLE_S
-from crescando.roles.memory import UNLIMITED
+from crescando.protocol.requests import REQUEST_BYTES_MAX
+from crescando.roles.storage.scheduler.backpressure import UNLIMITED
+from crescando.roles.storage.scheduler.budget import CYCLE_S
 
 
 @dataclass(frozen=True, slots=True)

@@ -10,8 +10,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from crescando.roles.following import Following, configure
-from crescando.roles.messages import Retire, Retires
+from crescando.protocol.messages import Retire, Retires
+from crescando.roles.membership import Following, configure
 from crescando.routing.base import Multicast, StableEvent
 from crescando.routing.rubberband.messages import Leave
 from crescando.types import ProcessId

@@ -21,7 +21,7 @@ from crescando.spark.files import shipped_certificate
 
 if TYPE_CHECKING:
     from crescando.client.store import Store
-    from crescando.remote import RemoteCluster
+    from crescando.cluster.remote import RemoteCluster
 
 IDLE_S = 20.0
 """Spark's workers are ended after a minute of rest; a client that is gone without a word is a burden."""

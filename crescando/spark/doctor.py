@@ -17,7 +17,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from crescando.nodes.doctor import Finding, java
-from crescando.nodes.looks import VERSION
+from crescando.nodes.inspection import VERSION
 from crescando.spark.session import SETTINGS
 
 SOURCE_SINCE = (4, 1)

@@ -14,8 +14,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.expression import Expr
-from crescando.client.tickets import LoadOutcome, LoadTicket
+from crescando.client.bulk.tickets import LoadOutcome, LoadTicket
+from crescando.client.expressions.expression import Expr
 from crescando.errors import CrescandoError, SpecError
 from crescando.spark.connections import Place
 from crescando.spark.options import CLIENT, LOAD_LEASE_S, READ_LEASE_S, read_options, write_options

@@ -12,9 +12,9 @@ from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.base import Isolation
-from crescando.client.expression import Expr, col, param
+from crescando.client.expressions.expression import Expr, col, param
 from crescando.errors import TypeMismatchError
+from crescando.protocol.requests import Isolation
 from crescando.schema import DataType, TableSchema
 from crescando.spark.connections import Place, connected
 from crescando.spark.options import CLIENT, read_options

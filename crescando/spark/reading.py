@@ -13,10 +13,10 @@ from dataclasses import dataclass
 from inspect import signature
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.expression import Expr, col
-from crescando.client.pinned import PinnedPart, PinTicket
-from crescando.client.textual import expr
+from crescando.client.binder.arguments import expr
+from crescando.client.expressions.expression import Expr, col
 from crescando.errors import SnapshotExpiredError
+from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.schema import TableSchema
 from crescando.spark.connections import Place, connected
 from crescando.spark.files import once

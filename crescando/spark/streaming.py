@@ -12,7 +12,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.tickets import LoadTicket
+from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark.files import once
 from crescando.spark.options import WriteOptions

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.inference import WIDE_SCALE
+from crescando.client.data.inference import WIDE_SCALE
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
 

@@ -15,8 +15,8 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
-from crescando.client.progress import PER_LEASE
-from crescando.client.tickets import LoadOutcome, LoadTicket, PartReceipt
+from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
+from crescando.client.execution.progress import PER_LEASE
 from crescando.errors import (
     CrescandoError,
     RefusedError,

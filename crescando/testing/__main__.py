@@ -8,16 +8,16 @@ import sys
 from collections.abc import Sequence
 from functools import partial
 
-from crescando.testing.crash_matrix import soak_matrix
-from crescando.testing.faults import Fault
-from crescando.testing.groups import GroupsScenario
-from crescando.testing.order import OrderWorld
-from crescando.testing.order_run import draw_order_faults, judge_world, run_order
+from crescando.testing.harness.faults import Fault
+from crescando.testing.harness.scenario import Scenario
+from crescando.testing.harness.shrink import shrink
+from crescando.testing.harness.transcript import describe_fault, describe_trace, describe_verdict
+from crescando.testing.ordering.groups import GroupsScenario
+from crescando.testing.ordering.run import draw_order_faults, judge_world, run_order
+from crescando.testing.ordering.world import OrderWorld
 from crescando.testing.runs import WORLDS, small_engine
-from crescando.testing.scenario import Scenario
-from crescando.testing.shrink import shrink
+from crescando.testing.simulation.crash_matrix import soak_matrix
 from crescando.testing.soak import shortfalls, soak, summary
-from crescando.testing.transcript import describe_fault, describe_trace, describe_verdict
 from crescando.types import ProcessId
 
 

@@ -14,11 +14,11 @@ from typing import Any
 
 import pytest
 
-from crescando.testing.attempt import attempt
-from crescando.testing.order_run import draw_order_faults, run_order_seed
-from crescando.testing.scenario import Scenario
-from crescando.testing.shrink import shrink
-from crescando.testing.transcript import describe_verdict
+from crescando.testing.harness.attempt import attempt
+from crescando.testing.harness.scenario import Scenario
+from crescando.testing.harness.shrink import shrink
+from crescando.testing.harness.transcript import describe_verdict
+from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 
 SEEDS = 50
 """How many seeds a test runs if it does not say."""

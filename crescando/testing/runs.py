@@ -5,18 +5,18 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from crescando.engine.scan import ScanEngine
-from crescando.testing.attempt import Draw, Run, attempt
-from crescando.testing.cluster import SimulatedCluster
-from crescando.testing.elastic import ELASTIC_KINDS, ElasticCluster, draw_elastic_faults
-from crescando.testing.elastic_run import run_elastic_seed
-from crescando.testing.faults import KINDS, Fault, draw_faults
-from crescando.testing.order_faults import INJECTIONS
-from crescando.testing.order_run import draw_order_faults, run_order_seed
-from crescando.testing.simulation import SPAN_S, run_seed
-from crescando.testing.situations import SITUATIONS
-from crescando.testing.stages import STEPS
-from crescando.testing.verdict import Verdict
+from crescando.engine.scan.engine import ScanEngine
+from crescando.testing.harness.attempt import Draw, Run, attempt
+from crescando.testing.harness.faults import KINDS, Fault, draw_faults
+from crescando.testing.harness.verdict import Verdict
+from crescando.testing.ordering.faults import INJECTIONS
+from crescando.testing.ordering.run import draw_order_faults, run_order_seed
+from crescando.testing.ordering.situations import SITUATIONS
+from crescando.testing.simulation.cluster import SimulatedCluster
+from crescando.testing.simulation.elastic import ELASTIC_KINDS, ElasticCluster, draw_elastic_faults
+from crescando.testing.simulation.elastic_run import run_elastic_seed
+from crescando.testing.simulation.run import SPAN_S, run_seed
+from crescando.testing.simulation.stages import STEPS
 
 
 @dataclass(frozen=True, slots=True)

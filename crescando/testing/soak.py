@@ -17,8 +17,8 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TextIO
 
+from crescando.testing.harness.verdict import Verdict
 from crescando.testing.runs import WORLDS
-from crescando.testing.verdict import Verdict
 
 SEEDS_A_TASK = 25
 

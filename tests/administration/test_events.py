@@ -13,8 +13,8 @@ import pytest
 
 from crescando.administration.events import KEPT_MAX, Chronicle, EventStream, Missed, told
 from crescando.errors import ClosedError, CrescandoError
-from crescando.roles.history import EVENTS_MAX, History
-from crescando.roles.messages import Watched
+from crescando.protocol.messages import Watched
+from crescando.roles.supervisor.history import EVENTS_MAX, History
 from crescando.routing.rubberband.happenings import Dropped, Ended, Event, Happening, Joined, TableChanged
 from crescando.routing.rubberband.messages import MessageId
 from crescando.types import ProcessId

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from crescando.administration.progress import Copying, Progress, progress_of
-from crescando.roles.copy_messages import CopyId, CopyProgress
+from crescando.protocol.migration import CopyId, CopyProgress
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.keyspace import Copy, Expand
 from crescando.routing.rubberband.messages import MessageId

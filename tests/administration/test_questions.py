@@ -6,9 +6,9 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, cast
 
-from crescando.administration.questions import Questions
-from crescando.backend import LoopBackend
-from crescando.roles.messages import RANGES_WEIGHED, Weigh, Weighs
+from crescando.administration.queries import Questions
+from crescando.composition.backend import LoopBackend
+from crescando.protocol.messages import RANGES_WEIGHED, Weigh, Weighs
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId
 

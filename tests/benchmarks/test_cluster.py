@@ -13,7 +13,7 @@ pytest.importorskip("cryptography")
 from benchmarks.served.plan import KINDS, WRITES, tiny
 from benchmarks.served.rates import LAYERS, Table
 from benchmarks.served.world import World
-from crescando.metering import Meter
+from crescando.runtime.metering import Meter
 
 
 @pytest.fixture(scope="module")

@@ -14,7 +14,21 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from crescando.client.base import (
+from crescando.client.futures.promise import Promise
+from crescando.engine.base import Results
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.ranges import intersect
+from crescando.engine.statement.shape import (
+    Column,
+    Kind,
+    Operation,
+    Shape,
+    decode_parameters,
+    encode_parameters,
+)
+from crescando.engine.validate import validate_parameters, validate_shape
+from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
+from crescando.protocol.requests import (
     REQUEST_BYTES_MAX,
     Batch,
     Explanation,
@@ -28,20 +42,6 @@ from crescando.client.base import (
     Step,
     WriteOutcome,
 )
-from crescando.client.promise import Promise
-from crescando.engine.base import Results
-from crescando.engine.ranges import intersect
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
-    Column,
-    Kind,
-    Operation,
-    Shape,
-    decode_parameters,
-    encode_parameters,
-)
-from crescando.engine.validate import validate_parameters, validate_shape
-from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Position, ProcessId, position
 from tests.engine.reports import reports

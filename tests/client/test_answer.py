@@ -13,13 +13,13 @@ import pyarrow as pa
 import pytest
 
 from crescando import errors
-from crescando.client.answer import Answer
-from crescando.client.base import Piece, ReadInParts
-from crescando.client.columns import column_from_list
-from crescando.client.merging import rows_answer
-from crescando.client.order import ordered
-from crescando.engine.statement import Column
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import column_from_list
+from crescando.client.execution.merge import rows_answer
+from crescando.client.execution.order import ordered
+from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError
+from crescando.protocol.requests import Piece, ReadInParts
 from crescando.schema import ColumnDef, DataType
 from crescando.types import FULL_RING, Position
 

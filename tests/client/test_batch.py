@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando.client import stretches
-from crescando.client.base import Batch, Pending, ReadInParts, SchemaChanged, WriteOutcome
-from crescando.client.batch import spans_of
+from crescando.client.futures import slices as stretches
+from crescando.client.futures.batch import spans_of
 from crescando.client.store import Session
 from crescando.errors import ClosedError, LostError, RefusedError
+from crescando.protocol.requests import Batch, Pending, ReadInParts, SchemaChanged, WriteOutcome
 from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

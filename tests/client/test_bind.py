@@ -8,13 +8,12 @@ import random
 
 import pytest
 
-from crescando.client import functions as f
-from crescando.client.base import Alike, Request
-from crescando.client.expression import Expr, col, lit, param
-from crescando.client.sizes import are_all_short, are_short
-from crescando.client.template import AggregateCall, Prepared, Template
-from crescando.engine.ranges import key_ranges
-from crescando.engine.statement import Apply, ColumnRef, Kind, Parameter
+from crescando.client.binder.sizes import are_all_short, are_short
+from crescando.client.binder.template import AggregateCall, Prepared, Template
+from crescando.client.expressions import functions as f
+from crescando.client.expressions.expression import Expr, col, lit, param
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter
 from crescando.errors import (
     KeyUpdateError,
     PredicateError,
@@ -22,6 +21,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownColumnError,
 )
+from crescando.protocol.requests import Alike, Request
 from crescando.schema import DataType
 from tests.client.tables import BOUND
 

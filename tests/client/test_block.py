@@ -7,9 +7,9 @@ import random
 import numpy as np
 import pytest
 
-from crescando.client.block import FEW_ROWS, ROWS_TOGETHER, STRETCHES_KEPT, Block
-from crescando.client.columns import column_from_list
-from crescando.engine.statement import Column
+from crescando.client.data.columns import column_from_list
+from crescando.engine.statement.shape import Column
+from crescando.protocol.result_block import FEW_ROWS, ROWS_TOGETHER, STRETCHES_KEPT, Block
 from crescando.schema import ColumnDef, DataType
 
 N_ROWS = 9 * ROWS_TOGETHER + 5

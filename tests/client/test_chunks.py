@@ -8,9 +8,9 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from crescando.client.chunks import Chunks
-from crescando.client.inference import schema_from
-from crescando.engine.statement import PHYSICAL, Kind, Shape, decode_parameters
+from crescando.client.bulk.chunks import Chunks
+from crescando.client.data.inference import schema_from
+from crescando.engine.statement.shape import PHYSICAL, Kind, Shape, decode_parameters
 
 
 @pytest.mark.parametrize("n_batches", [1, 2, 7])

@@ -13,14 +13,14 @@ import pytest
 
 import crescando
 from crescando import agg, col, errors, lit
-from crescando.client.bind import Binder
-from crescando.client.inference import schema_from
-from crescando.client.intake import take_in
+from crescando.client.binder.bind import Binder
+from crescando.client.data.inference import schema_from
+from crescando.client.data.intake import take_in
+from crescando.client.expressions.parser import parse_where
 from crescando.client.table import Table
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType, RangePartition, TableSchema
 from crescando.spec import ClusterSpec
-from crescando.sql.where import parse_where
 
 PRICE, RATE = DataType.decimal(9, 2), DataType.decimal(18, 6)
 

@@ -9,8 +9,8 @@ from functools import reduce
 import numpy as np
 import pytest
 
-from crescando.client import functions as f
-from crescando.client.expression import DEPTH_MAX, Call, Expr, Literal, col, lit, param
+from crescando.client.expressions import functions as f
+from crescando.client.expressions.expression import DEPTH_MAX, Call, Expr, Literal, col, lit, param
 from crescando.errors import PredicateError, TypeMismatchError
 
 a, b = col("a"), col("b")

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from crescando.client import agg
-from crescando.client.expression import col
+from crescando.client.expressions.expression import col
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import PredicateError, ReadFailedError, TypeMismatchError, UnknownColumnError

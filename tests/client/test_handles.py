@@ -11,8 +11,7 @@ from concurrent.futures import Future
 
 import pytest
 
-from crescando.client.base import SchemaChanged
-from crescando.client.expression import col
+from crescando.client.expressions.expression import col
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
@@ -23,6 +22,7 @@ from crescando.errors import (
     TypeMismatchError,
     UnknownTableError,
 )
+from crescando.protocol.requests import SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

@@ -9,7 +9,7 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
-from crescando.client.inference import schema_from
+from crescando.client.data.inference import schema_from
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import DataType, RangePartition
 

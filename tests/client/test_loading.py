@@ -9,14 +9,14 @@ import pytest
 
 import crescando
 from crescando import col, param
-from crescando.client import loading
-from crescando.client.base import REQUEST_BYTES_MAX
-from crescando.client.columns import Deal, column_from_list, deal, take
-from crescando.client.intake import take_in
-from crescando.client.loading import load_requests
-from crescando.client.sizes import bytes_of_all
-from crescando.engine.statement import Column, Kind
+from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.data.columns import Deal, column_from_list, deal, take
+from crescando.client.data.intake import take_in
+from crescando.client.execution import inserts as loading
+from crescando.client.execution.inserts import load_requests
+from crescando.engine.statement.shape import Column, Kind
 from crescando.errors import StatementError
+from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import ClientLimits
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec

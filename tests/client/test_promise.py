@@ -6,7 +6,7 @@ import os
 
 import pytest
 
-from crescando.client.promise import ASKING, lock_of_process
+from crescando.client.futures.promise import ASKING, lock_of_process
 
 
 @pytest.mark.skipif(not hasattr(os, "fork"), reason="needs fork")

@@ -12,9 +12,9 @@ import pytest
 import crescando
 
 MODULES = (
-    "crescando.client.expression",
-    "crescando.client.functions",
-    "crescando.sql.where",
+    "crescando.client.expressions.expression",
+    "crescando.client.expressions.functions",
+    "crescando.client.expressions.parser",
 )
 
 

@@ -8,7 +8,7 @@ import pytest
 
 import crescando
 from crescando import LoadOutcome, LoadTicket, Store, Table
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import LoadConflictError, LoadGoneError, RefusedError, StatementError
 from crescando.types import AT_COMMIT
 

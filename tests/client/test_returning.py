@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.client.expression import col
-from crescando.client.loading import ROWS_MAX
+from crescando.client.execution.inserts import ROWS_MAX
+from crescando.client.expressions.expression import col
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.engine import returning

@@ -8,16 +8,15 @@ from typing import Any
 
 import pytest
 
-from crescando.client import load as load_module
-from crescando.client import progress
-from crescando.client.base import LoadEnd, Request, StagedChunk, WriteOutcome
-from crescando.client.flight import Desk
-from crescando.client.load import Load, StagedPart
-from crescando.client.pending import Pending
-from crescando.client.tickets import LoadTicket, PartReceipt
-from crescando.engine.loads import LoadCount
-from crescando.engine.statement import Kind, Shape, decode_parameters
-from crescando.engine.written import Count
+from crescando.client.bulk import load as load_module
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.tickets import LoadTicket, PartReceipt
+from crescando.client.execution import progress
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.futures.pending import Pending
+from crescando.engine.statement.load_steps import LoadCount
+from crescando.engine.statement.shape import Kind, Shape, decode_parameters
+from crescando.engine.write_results import Count
 from crescando.errors import (
     LOAD_GONE,
     DeadlineError,
@@ -27,6 +26,7 @@ from crescando.errors import (
     RefusedError,
     StatementError,
 )
+from crescando.protocol.requests import LoadEnd, Request, StagedChunk, WriteOutcome
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, LoadId, Position, ProcessId
 
@@ -88,8 +88,8 @@ class Slow:
 @pytest.fixture
 def slow(monkeypatch: pytest.MonkeyPatch) -> Slow:
     monkeypatch.setattr(load_module, "OPEN_BYTES_MAX", 1)
-    monkeypatch.setattr("crescando.client.chunks.COLLECTED_ROWS", 1)
-    monkeypatch.setattr("crescando.client.chunks.ROWS_MAX", 3)
+    monkeypatch.setattr("crescando.client.bulk.chunks.COLLECTED_ROWS", 1)
+    monkeypatch.setattr("crescando.client.bulk.chunks.ROWS_MAX", 3)
     return Slow()
 
 
@@ -132,7 +132,7 @@ def test_whoever_writes_renews_the_lease_and_whoever_pauses_does_not(
 ) -> None:
     now_s = 100.0
     monkeypatch.setattr(progress.time, "monotonic", lambda: now_s)
-    monkeypatch.setattr("crescando.client.chunks.COLLECTED_ROWS", 1_000)
+    monkeypatch.setattr("crescando.client.bulk.chunks.COLLECTED_ROWS", 1_000)
     staged, renewed_s = part(slow), []
     for _ in range(20):
         # So few rows that none are sent yet.
@@ -156,7 +156,7 @@ def test_a_part_whose_block_was_left_gives_no_receipt(slow: Slow) -> None:
 def test_a_part_with_a_row_that_is_too_long_gives_no_receipt(
     slow: Slow, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("crescando.client.chunks.CHUNK_BYTES_MAX", 2000)
+    monkeypatch.setattr("crescando.client.bulk.chunks.CHUNK_BYTES_MAX", 2000)
     staged = part(slow)
     with pytest.raises(StatementError, match="a row takes"):
         staged.write([{"id": 1}, {"id": 2, "text": "x" * 3000}])

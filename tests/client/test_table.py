@@ -11,13 +11,14 @@ import pandas as pd
 import pyarrow as pa
 import pytest
 
-from crescando.client import agg, template
-from crescando.client import functions as f
-from crescando.client.expression import col, lit
-from crescando.client.loading import ROWS_MAX
+from crescando.client import agg
+from crescando.client.binder import template
+from crescando.client.binder.arguments import expr
+from crescando.client.execution.inserts import ROWS_MAX
+from crescando.client.expressions import functions as f
+from crescando.client.expressions.expression import col, lit
 from crescando.client.store import Session
 from crescando.client.table import Table
-from crescando.client.textual import expr
 from crescando.errors import (
     ClosedError,
     KeyUpdateError,

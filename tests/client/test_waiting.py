@@ -12,14 +12,14 @@ from typing import Any
 
 import pytest
 
-from crescando.client.base import Pending
-from crescando.client.eventloop import LoopWaits, waits_here
-from crescando.client.expression import Placeholder
-from crescando.client.promise import Promise, Waitable
-from crescando.client.quick import quick_fill
-from crescando.client.slot import Slot, bindings, fill
-from crescando.client.waiting import Awaited, Steps, wait, wait_async
+from crescando.client.binder.fast_bind import quick_fill
+from crescando.client.expressions.expression import Placeholder
+from crescando.client.expressions.parameters import Slot, bindings, fill
+from crescando.client.futures.eventloop import LoopWaits, waits_here
+from crescando.client.futures.promise import Promise, Waitable
+from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.errors import DeadlineError, RefusedError
+from crescando.protocol.requests import Pending
 from crescando.schema import DataType
 
 

@@ -17,7 +17,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.expression import Call, ColumnName, Expr, Literal, Membership
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership
 from crescando.demo.workload import INSTANT
 from crescando.errors import DeadlineError, LostError, ReadLostError, RefusedError
 from crescando.schema import TableSchema

@@ -9,9 +9,9 @@ import pytest
 from crescando.demo.progress import Silence
 from crescando.demo.story import Plan, run
 from crescando.engine.base import Cancelled, Results
-from crescando.engine.operations import Entry
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Kind, Operation
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Kind, Operation
 
 PLAN = Plan(seed=11, operations=3_000, agents=4, rows=6_000)
 

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crescando import wire
+from crescando.protocol import codec as wire
 from crescando.routing.batch import Delivery, Submission
 from crescando.routing.ecast.messages import Deliver, Hello, Resume
 from crescando.routing.ecast.mseq import MSeq

@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from crescando import wire
 from crescando.consensus.membership import MembershipsState
 from crescando.consensus.multipaxos.messages import Snapshot
+from crescando.protocol import codec as wire
 from crescando.routing.base import Config
 from crescando.routing.batch import submission
 from crescando.routing.ecast.messages import Batch

@@ -18,8 +18,8 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
     Assignment,

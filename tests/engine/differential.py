@@ -12,17 +12,17 @@ from typing import Any
 
 import msgspec
 
-from crescando.engine.aggregate import States, finish
 from crescando.engine.base import Failed, Rows
 from crescando.engine.digest import combine, digest_columns
-from crescando.engine.functions import aggregate_type
-from crescando.engine.grouping import merge_groups
-from crescando.engine.loads import LoadStep
+from crescando.engine.expressions.aggregate import States, finish
+from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.parallel import IN_TURN, Workers
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Column, Kind, Operation, Shape
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.transactions import units
-from crescando.engine.written import Count, Report
+from crescando.engine.write_results import Count, Report
 from crescando.errors import ReadFailedError
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId

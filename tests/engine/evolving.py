@@ -16,9 +16,9 @@ import msgspec
 from crescando.engine.base import Image
 from crescando.engine.digest import combine
 from crescando.engine.kv import KvEngine
-from crescando.engine.loads import LoadStep
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.shape import (
     Assignment,
     Column,
     ColumnRef,
@@ -28,7 +28,7 @@ from crescando.engine.statement import (
     Shape,
     Term,
 )
-from crescando.engine.written import Count
+from crescando.engine.write_results import Count
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import CLIENTS, Answer, Layout, bag

@@ -15,8 +15,8 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.functions import can_cast, result_type
-from crescando.engine.statement import (
+from crescando.engine.statement.functions import can_cast, result_type
+from crescando.engine.statement.shape import (
     PHYSICAL,
     Aggregate,
     Apply,

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 from typing import Any
 
-from crescando.engine.loads import (
+from crescando.engine.statement.load_steps import (
     NO_EPOCH,
     Abort,
     Begin,
@@ -25,8 +25,8 @@ from crescando.engine.loads import (
     Seal,
     Stage,
 )
-from crescando.engine.statement import Kind, Operation
-from crescando.engine.written import Count
+from crescando.engine.statement.shape import Kind, Operation
+from crescando.engine.write_results import Count
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import CLIENTS, Answer, bag

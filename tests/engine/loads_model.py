@@ -12,7 +12,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from crescando.engine.kv import KvEngine
-from crescando.engine.loads import (
+from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
     Commit,
@@ -25,7 +25,7 @@ from crescando.engine.loads import (
     Seal,
     Stage,
 )
-from crescando.engine.statement import (
+from crescando.engine.statement.shape import (
     Assignment,
     Column,
     ColumnRef,
@@ -35,7 +35,7 @@ from crescando.engine.statement import (
     Shape,
     Term,
 )
-from crescando.engine.written import Count
+from crescando.engine.write_results import Count
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.generator import as_column

@@ -14,13 +14,13 @@ from typing import Any
 
 import msgspec
 
-from crescando import wire
-from crescando.engine.arcs import lie_in
 from crescando.engine.base import Image, Piece
 from crescando.engine.digest import combine, digest_columns
-from crescando.engine.loads import LoadStep
-from crescando.engine.operations import Entry
-from crescando.engine.statement import Kind, Operation
+from crescando.engine.statement.arcs import lie_in
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Kind, Operation
+from crescando.protocol import codec as wire
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Scope
 from tests.engine.differential import Answer, Layout

@@ -19,9 +19,9 @@ from fractions import Fraction
 from functools import cmp_to_key
 from typing import Any
 
-from crescando.engine.functions import TEXT_MAX, Cause
-from crescando.engine.partition import position_of
-from crescando.engine.statement import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape, Term
+from crescando.engine.statement.functions import TEXT_MAX, Cause
+from crescando.engine.statement.partition import position_of
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape, Term
 from crescando.engine.transactions import STEP_ROWS
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from crescando.engine.written import Report, Written
+from crescando.engine.write_results import Report, Written
 
 
 def reports(pieces: Iterable[Written]) -> list[Report]:

@@ -1,7 +1,7 @@
 """Run SQL logic tests on an engine: statements become operations, neighbours share scans.
 
 Predicates, expressions and constants go through the text front end that users
-have (`crescando.sql`, `crescando.client.bind`); only the words around them are read
+have (`crescando.sql`, `crescando.client.binder.bind`); only the words around them are read
 here. What our dialect does not have is skipped and counted by its reason, and a
 table that missed a write is not asked again.
 """
@@ -20,16 +20,16 @@ import msgspec
 from crescando.client.agg import avg, count, count_distinct, sum
 from crescando.client.agg import max as max_
 from crescando.client.agg import min as min_
-from crescando.client.constant import fit, normalise
-from crescando.client.expression import ColumnName, Expr, Literal
-from crescando.client.template import AggregateCall, Plan, Template, bind_template
-from crescando.engine.aggregate import finish
+from crescando.client.binder.template import AggregateCall, Plan, Template, bind_template
+from crescando.client.data.constant import fit, normalise
+from crescando.client.expressions.expression import ColumnName, Expr, Literal
+from crescando.client.expressions.parser import parse_assignments, parse_expression, parse_output, parse_where
 from crescando.engine.base import Partials
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Kind, Operation, Shape
+from crescando.engine.expressions.aggregate import finish
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.errors import ReadFailedError, StatementError
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.sql.where import parse_assignments, parse_expression, parse_output, parse_where
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.generator import as_column
 from tests.engine.reports import reports

@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.aggregate import Accumulator, States, finish, merge_states
-from crescando.engine.dictionary import Pool
-from crescando.engine.values import Value
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.expressions.aggregate import Accumulator, States, finish, merge_states
+from crescando.engine.expressions.values import Value
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 from tests.engine import oracle

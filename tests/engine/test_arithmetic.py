@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.arithmetic import BINARY, UNARY, round_half_away
+from crescando.engine.expressions.arithmetic import BINARY, UNARY, round_half_away
 from crescando.schema import DataType
 from tests.engine import oracle
 from tests.engine.oracle import Err, canonical

@@ -9,8 +9,8 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.bits import Bits
-from crescando.engine.segment import Block, Segment
+from crescando.engine.columns.bits import Bits
+from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
 

@@ -8,9 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import dictionary, kernels
-from crescando.engine.dictionary import Pool
-from crescando.engine.heap import Texts
+from crescando.engine import kernels
+from crescando.engine.columns import dictionary
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.string_heap import Texts
 from crescando.engine.kernels.borders import end_of, group_bytes, note_texts, slices_of
 from tests.engine.compiled import compiled_module, using
 

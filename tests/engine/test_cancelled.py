@@ -7,13 +7,13 @@ from collections.abc import Callable, Collection
 import numpy as np
 import pytest
 
-from crescando.engine import cycle
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Operation
-from crescando.scanning import Team
-from crescando.testing.workload import SCHEMA, Workload
+from crescando.engine.scan import cycle
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.shape import Operation
+from crescando.runtime.scan_threads import Team
+from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.reports import reports
 

@@ -8,13 +8,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import incoming, kernels
-from crescando.engine.dictionary import Pool
-from crescando.engine.heap import Texts
-from crescando.engine.incoming import own
+from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.pages import fresh_array
+from crescando.engine.columns.string_heap import Texts
 from crescando.engine.kernels import coding
-from crescando.engine.pages import fresh_array
-from crescando.engine.statement import Column
+from crescando.engine.scan.write import inserts as incoming
+from crescando.engine.scan.write.inserts import own
+from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 from tests.engine.compiled import using
 

@@ -8,10 +8,11 @@ from typing import Any
 
 import pytest
 
-from crescando.engine import computed, match
-from crescando.engine.functions import Cause
 from crescando.engine.kv import KvEngine
-from crescando.engine.statement import Apply, Kind, Operation, Shape, Term
+from crescando.engine.scan.match import computed
+from crescando.engine.scan.match import matcher as match
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Apply, Kind, Operation, Shape, Term
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.compiled import using

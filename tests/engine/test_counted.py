@@ -11,10 +11,10 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from crescando.engine import kernels
-from crescando.engine.counted import Counted
-from crescando.engine.export import extract
+from crescando.engine.columns.sequential_codes import Counted
 from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.segment import Block, Segment
+from crescando.engine.storage.export import extract
+from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
 

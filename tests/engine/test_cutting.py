@@ -8,9 +8,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import answers, cutting, reader, rowset
-from crescando.engine.cutting import cut
-from crescando.engine.statement import Aggregate, Kind, Shape
+from crescando.engine.scan import results as answers
+from crescando.engine.scan.read import collector as reader
+from crescando.engine.scan.read import paging as cutting
+from crescando.engine.scan.read import rowset
+from crescando.engine.scan.read.paging import cut
+from crescando.engine.statement.shape import Aggregate, Kind, Shape
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, par, table
 from tests.engine.workbench import apply as applied
@@ -109,7 +112,7 @@ def test_a_read_over_its_budget_fails_alone(monkeypatch: pytest.MonkeyPatch) -> 
 
 
 def test_too_many_groups_or_distinct_values_fail_alone(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("crescando.engine.grouping.GROUPS_MAX", 500)
+    monkeypatch.setattr("crescando.engine.expressions.grouping.GROUPS_MAX", 500)
     bench = loaded()
     where = applied("<", bench.col("k"), par(0, DataType.INT64))
     distinct = (Aggregate("count_distinct", bench.col("s"), "d"),)

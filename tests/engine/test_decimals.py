@@ -10,10 +10,10 @@ from typing import Any
 
 import pytest
 
-from crescando.engine.functions import Cause, result_type
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Apply, Kind, Projection, Shape, Term
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.functions import Cause, result_type
+from crescando.engine.statement.shape import Apply, Kind, Projection, Shape, Term
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import DECIMALS, DataType
 from crescando.types import FULL_RING

@@ -10,15 +10,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import dictionary
-from crescando.engine import table as tables
-from crescando.engine.dictionary import Pool
-from crescando.engine.heap import Texts, offsets_of
+from crescando.engine.columns import dictionary
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.string_heap import Texts, offsets_of
 from crescando.engine.kernels import searching
 from crescando.engine.kernels import texts as plain
 from crescando.engine.kernels.borders import end_of, group_bytes, note_texts, slices_of
-from crescando.engine.segment import code_dtype
-from crescando.engine.statement import Kind, Shape
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.storage import table as tables
+from crescando.engine.storage.segment import code_dtype
 from crescando.errors import InvariantError, TypeMismatchError
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using

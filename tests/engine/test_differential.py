@@ -15,29 +15,25 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import (
-    aggregate,
-    decimals,
-    events,
-    grouping,
-    images,
-    incoming,
-    join,
-    keys,
-    match,
-    order,
-    returning,
-    rowset,
-    scan,
-    terms,
-)
-from crescando.engine.dictionary import Pool
-from crescando.engine.frame import Frame
-from crescando.engine.group import Coverage
-from crescando.engine.operations import singles
-from crescando.engine.segment import Block
-from crescando.engine.statement import Apply, Kind
-from crescando.engine.values import Value
+from crescando.engine import returning
+from crescando.engine.columns import sort_keys as keys
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.expressions import aggregate, decimals, grouping
+from crescando.engine.expressions import evaluate as terms
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.values import Value
+from crescando.engine.scan import engine as scan
+from crescando.engine.scan.match import join
+from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.match.group import Coverage
+from crescando.engine.scan.read import rowset
+from crescando.engine.scan.write import inserts as incoming
+from crescando.engine.scan.write import matches as events
+from crescando.engine.scan.write import replay as order
+from crescando.engine.scan.write import write_set as images
+from crescando.engine.statement.operations import singles
+from crescando.engine.statement.shape import Apply, Kind
+from crescando.engine.storage.segment import Block
 from tests.engine.differential import Play, Shares
 
 pytestmark = pytest.mark.differential

@@ -8,10 +8,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.columns import column_from_list
-from crescando.engine import statement
-from crescando.engine.heap import Texts
-from crescando.engine.statement import (
+from crescando.client.data.columns import column_from_list
+from crescando.engine.columns.string_heap import Texts
+from crescando.engine.statement import shape as statement
+from crescando.engine.statement.shape import (
     Column,
     Kind,
     Shape,

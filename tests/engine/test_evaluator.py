@@ -14,12 +14,13 @@ import numexpr
 import numpy as np
 import pytest
 
-from crescando.engine import evaluator, terms
-from crescando.engine.constants import Constants
-from crescando.engine.evaluator import Evaluator
-from crescando.engine.frame import Frame
-from crescando.engine.statement import Apply, ColumnRef, Term
-from crescando.engine.values import Value
+from crescando.engine.expressions import evaluate as terms
+from crescando.engine.expressions import fused as evaluator
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value
+from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.schema import DataType
 from tests.engine.differential import Shares
 from tests.engine.test_differential import play

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.engine import export
 from crescando.engine.digest import combine
-from crescando.engine.statement import Kind, Shape
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.storage import export
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.workbench import Bench, apply, par, table

@@ -8,8 +8,8 @@ from typing import Any
 
 import pytest
 
-from crescando.engine.segment import Block
-from crescando.engine.statement import Kind, Shape
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.storage.segment import Block
 from crescando.schema import DataType
 from tests.engine.compiled import using
 from tests.engine.workbench import Bench, apply, par, table

@@ -6,9 +6,9 @@ import math
 
 import pytest
 
-from crescando.engine.functions import Cause
 from crescando.engine.kv import KvEngine
-from crescando.engine.statement import Apply
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.workbench import Bench, apply, par, table

@@ -9,8 +9,15 @@ from random import Random
 import numpy as np
 import pytest
 
-from crescando.engine import arithmetic
-from crescando.engine.functions import (
+from crescando.engine.expressions import arithmetic
+from crescando.engine.expressions.evaluate import evaluate
+from crescando.engine.expressions.power import power
+from crescando.engine.expressions.values import from_column, to_column
+from crescando.engine.kv import KvEngine
+from crescando.engine.kv.operators import rule_of
+from crescando.engine.kv.scalar import compile_term
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.functions import (
     DATE_MAX,
     DATE_MIN,
     OPERATORS,
@@ -21,14 +28,7 @@ from crescando.engine.functions import (
     Cause,
     result_type,
 )
-from crescando.engine.kv import KvEngine
-from crescando.engine.kv.operators import rule_of
-from crescando.engine.kv.scalar import compile_term
-from crescando.engine.power import power
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Kind, Projection, Shape
-from crescando.engine.terms import evaluate
-from crescando.engine.values import from_column, to_column
+from crescando.engine.statement.shape import Kind, Projection, Shape
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType as T
 from crescando.types import FULL_RING

@@ -20,17 +20,19 @@ import msgspec
 import numexpr
 import pytest
 
-from crescando.client.expression import Expr, col
-from crescando.client.functions import all_of
-from crescando.client.template import Template, bind_template
-from crescando.engine import evaluator, reader, terms
-from crescando.engine.aggregate import finish
+from crescando.client.binder.template import Template, bind_template
+from crescando.client.expressions.expression import Expr, col
+from crescando.client.expressions.functions import all_of
+from crescando.client.expressions.parser import parse_where, substitute
+from crescando.engine.expressions import evaluate as terms
+from crescando.engine.expressions import fused as evaluator
+from crescando.engine.expressions.aggregate import finish
 from crescando.engine.plan import make_plan
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Aggregate, Apply, ColumnRef, Kind, Operation, Projection, Shape
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.read import collector as reader
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Kind, Operation, Projection, Shape
 from crescando.errors import CrescandoError
 from crescando.schema import DataType, TableSchema
-from crescando.sql.where import parse_where, substitute
 from crescando.types import FULL_RING
 from tests.engine import workbench
 from tests.engine.generator import World

@@ -11,14 +11,15 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine import holding, pieces
-from crescando.engine import table as tables
 from crescando.engine.base import Image
-from crescando.engine.counted import Counted
+from crescando.engine.columns.sequential_codes import Counted
 from crescando.engine.digest import combine, digest_columns
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Column, Kind, Shape
+from crescando.engine.scan.bulk import range_snapshot as pieces
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.storage import table as tables
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange

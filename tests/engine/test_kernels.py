@@ -9,14 +9,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import index as index_module
 from crescando.engine import kernels
-from crescando.engine.composite import CompositeIndex
-from crescando.engine.index import IntervalIndex, PointIndex
 from crescando.engine.kernels import plain
 from crescando.engine.kernels.base import Kernels
 from crescando.engine.kernels.plain import FEW
 from crescando.engine.kernels.posting import post_direct as plain_postings
+from crescando.engine.scan.match import index as index_module
+from crescando.engine.scan.match.composite import CompositeIndex
+from crescando.engine.scan.match.index import IntervalIndex, PointIndex
 from tests.engine.compiled import compiled_module, using
 
 compiled = compiled_module()
@@ -137,8 +137,8 @@ def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: K
 def test_intervals_are_found_exactly(
     dtype: np.dtype[Any], seed: int, cover: int, active: Kernels, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("crescando.engine.index._COVER_MAX", cover)
-    monkeypatch.setattr("crescando.engine.index._COVER_MIN", cover << 16)
+    monkeypatch.setattr("crescando.engine.scan.match.index._COVER_MAX", cover)
+    monkeypatch.setattr("crescando.engine.scan.match.index._COVER_MIN", cover << 16)
     rng = np.random.default_rng(seed)
     keys = _keys(rng, dtype, (0, 1, 700, 9_000)[seed])
     ends = np.sort(np.stack((_keys(rng, np.dtype(np.int64), 30), _keys(rng, np.dtype(np.int64), 30))), axis=0)

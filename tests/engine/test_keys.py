@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.keys import equal_to, float_keys, key_intervals, less_than, order_keys
-from crescando.engine.scaled import compare_floats
+from crescando.engine.columns.scaled import compare_floats
+from crescando.engine.columns.sort_keys import equal_to, float_keys, key_intervals, less_than, order_keys
 from tests.engine.oracle import COMPARISONS, order
 
 WHOLE = [0, 1, -1, 7, 2**53, 2**53 + 1, -(2**53) - 1, 2**62 + 1]

@@ -15,9 +15,9 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import Results
-from crescando.engine.functions import Cause
 from crescando.engine.kv import KvEngine, operators, scalar, table
-from crescando.engine.statement import (
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import (
     Aggregate,
     Assignment,
     Column,

@@ -6,10 +6,10 @@ import pytest
 
 import crescando
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import SpecError
 from crescando.spec import ClusterSpec
-from crescando.testing.simulation import run_seed
+from crescando.testing.simulation.run import run_seed
 
 pytestmark = pytest.mark.simulation
 

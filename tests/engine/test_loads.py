@@ -10,16 +10,20 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine import holding, pieces, records, showing, staging
-from crescando.engine import table as tables
-from crescando.engine.holding import Holding
+from crescando.engine import load_state as records
 from crescando.engine.kv import KvEngine
 from crescando.engine.kv import loads as kv_loads
 from crescando.engine.kv import pieces as kv_pieces
-from crescando.engine.loads import Begin, LoadCount, LoadRule, LoadWrite
-from crescando.engine.scan import ScanEngine
-from crescando.engine.segment import Segment
-from crescando.engine.table import Hidden, Table
+from crescando.engine.scan.bulk import publish as showing
+from crescando.engine.scan.bulk import range_snapshot as pieces
+from crescando.engine.scan.bulk import staging
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.load_steps import Begin, LoadCount, LoadRule, LoadWrite
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.storage import table as tables
+from crescando.engine.storage.segment import Segment
+from crescando.engine.storage.segment_set import Holding
+from crescando.engine.storage.table import Hidden, Table
 from crescando.errors import InvariantError
 from tests.engine import test_loads_steps as steps
 from tests.engine.evolving import KINDS

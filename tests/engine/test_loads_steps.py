@@ -10,7 +10,9 @@ import pytest
 
 from crescando.engine.base import Failed, Piece
 from crescando.engine.kv import KvEngine
-from crescando.engine.loads import (
+from crescando.engine.load_state import Records, Refused
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.load_steps import (
     ATTEMPT_MAX,
     JOBS_MAX,
     NO_EPOCH,
@@ -29,10 +31,8 @@ from crescando.engine.loads import (
     Seal,
     Stage,
 )
-from crescando.engine.records import Records, Refused
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Column, Kind, Operation, Shape
-from crescando.engine.written import Rejection, Written
+from crescando.engine.statement.shape import Column, Kind, Operation, Shape
+from crescando.engine.write_results import Rejection, Written
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import AT_COMMIT, FULL_RING, RING_MAX, KeyRange

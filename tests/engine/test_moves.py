@@ -9,13 +9,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import arcs, holding, pieces
-from crescando.engine import segment as segments
-from crescando.engine import table as tables
 from crescando.engine.kv import pieces as kv_pieces
 from crescando.engine.kv import table as kv_tables
-from crescando.engine.segment import Segment, Still
-from crescando.engine.table import Table
+from crescando.engine.scan.bulk import range_snapshot as pieces
+from crescando.engine.statement import arcs
+from crescando.engine.storage import segment as segments
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.storage import table as tables
+from crescando.engine.storage.segment import Segment, Still
+from crescando.engine.storage.table import Table
 from crescando.errors import InvariantError
 from tests.engine.differential import Play, Shares
 from tests.engine.evolving import KINDS, Evolving, fleet

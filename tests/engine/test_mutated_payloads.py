@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.statement import (
+from crescando.engine.statement.shape import (
     Apply,
     Assignment,
     Column,
@@ -31,7 +31,7 @@ from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
 
 REFUSED = (msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError)
-"""What `roles.storage` takes for a malformed payload."""
+"""What `roles.storage.core` takes for a malformed payload."""
 
 MONEY = DataType.decimal(9, 2)
 KINDS: tuple[tuple[str, DataType, tuple[Any, ...]], ...] = (

@@ -8,9 +8,9 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.engine.aggregate import finish
-from crescando.engine.grouping import merge_groups
-from crescando.engine.statement import (
+from crescando.engine.expressions.aggregate import finish
+from crescando.engine.expressions.grouping import merge_groups
+from crescando.engine.statement.shape import (
     Aggregate,
     Assignment,
     Kind,

@@ -7,7 +7,7 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from crescando.engine import pages
+from crescando.engine.columns import pages
 
 
 def refuse(*args, **options):

@@ -11,16 +11,17 @@ from typing import Any, TypeVar
 import numpy as np
 import pytest
 
-from crescando.engine import cycle, parallel
+from crescando.engine import parallel
 from crescando.engine.base import Results, Rows
-from crescando.engine.dictionary import Pool
-from crescando.engine.heap import Texts
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.string_heap import Texts
 from crescando.engine.parallel import IN_TURN, Workers
-from crescando.engine.part import Part
-from crescando.engine.scan import ScanEngine
-from crescando.engine.segment import Block
-from crescando.engine.statement import Kind, Shape
-from crescando.scanning import Team
+from crescando.engine.scan import cycle
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.task import Part
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.storage.segment import Block
+from crescando.runtime.scan_threads import Team
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Play, Shares, one_engine, split

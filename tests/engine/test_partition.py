@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.partition import position_of, ring_positions
-from crescando.engine.statement import Column
+from crescando.engine.statement.partition import position_of, ring_positions
+from crescando.engine.statement.shape import Column
 from crescando.errors import SpecError
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from crescando.types import RING_MAX

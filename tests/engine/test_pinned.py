@@ -9,15 +9,17 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import holding, pieces, reader
-from crescando.engine import pinned as pins
-from crescando.engine import table as tables
 from crescando.engine.base import PinnedRead, PinnedTables, ReadFault
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.segment import Still
-from crescando.engine.statement import ColumnRef, Kind, Operation, Projection, Shape, Term
-from crescando.engine.table import Table
+from crescando.engine.scan.bulk import pinned as pins
+from crescando.engine.scan.bulk import range_snapshot as pieces
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.read import collector as reader
+from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, Term
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.storage import table as tables
+from crescando.engine.storage.segment import Still
+from crescando.engine.storage.table import Table
 from crescando.errors import StatementError
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, KeyRange

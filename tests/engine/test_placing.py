@@ -8,9 +8,9 @@ import numpy as np
 import pytest
 
 from crescando.engine.kernels import texts as plain
-from crescando.engine.partition import placing, ring_positions
-from crescando.engine.segment import Block, Segment
-from crescando.engine.statement import PHYSICAL, Column
+from crescando.engine.statement.partition import placing, ring_positions
+from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from tests.engine.compiled import compiled_module
 from tests.engine.workbench import Bench

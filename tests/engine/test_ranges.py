@@ -11,9 +11,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine import partition
-from crescando.engine.partition import position_of
-from crescando.engine.ranges import (
+from crescando.engine.statement import partition
+from crescando.engine.statement.partition import position_of
+from crescando.engine.statement.ranges import (
     RANGES_MAX,
     intersect,
     key_constant,
@@ -22,7 +22,7 @@ from crescando.engine.ranges import (
     ranges_of_positions,
     unite,
 )
-from crescando.engine.statement import Apply, Column, ColumnRef, Operation, Parameter
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Operation, Parameter
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.generator import World

@@ -10,14 +10,14 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.constants import Constants
-from crescando.engine.evaluator import Evaluator
-from crescando.engine.join import Bounds, Join
-from crescando.engine.match import BLOCK_ROWS, POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import Access, Composite, make_plan
-from crescando.engine.sampling import SAMPLE_ROWS, Sample
-from crescando.engine.sharing import Sharing
-from crescando.engine.statement import Kind, Shape, Term
+from crescando.engine.scan.match.join import Bounds, Join
+from crescando.engine.scan.match.matcher import BLOCK_ROWS, POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
+from crescando.engine.scan.match.sampling import SAMPLE_ROWS, Sample
+from crescando.engine.scan.match.sharing import Sharing
+from crescando.engine.statement.shape import Kind, Shape, Term
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, apply, par, table
 

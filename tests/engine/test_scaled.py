@@ -10,8 +10,8 @@ from random import Random
 import numpy as np
 import pytest
 
-from crescando.engine.keys import float_keys, key_intervals
-from crescando.engine.scaled import UNITS_MAX, compare_floats, compare_units, round_to, to_floats
+from crescando.engine.columns.scaled import UNITS_MAX, compare_floats, compare_units, round_to, to_floats
+from crescando.engine.columns.sort_keys import float_keys, key_intervals
 
 SCALES = (0, 1, 2, 9, 15, 17, 18)
 

@@ -13,10 +13,12 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import holding, index, match, order
-from crescando.engine.functions import DATE_MAX, TEXT_MAX
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.match import index
+from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.write import replay as order
+from crescando.engine.statement.functions import DATE_MAX, TEXT_MAX
+from crescando.engine.statement.shape import (
     Apply,
     Assignment,
     ColumnRef,
@@ -26,7 +28,8 @@ from crescando.engine.statement import (
     Projection,
     Shape,
 )
-from crescando.engine.written import Count
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.write_results import Count
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
@@ -397,7 +400,7 @@ def test_replicas_with_other_hash_seeds_agree_byte_for_byte() -> None:
         "import hashlib, msgspec, sys\n"
         "from tests.engine.differential import Play, Shares\n"
         "from crescando.types import FULL_RING\n"
-        "from crescando.engine.statement import _encode_array\n"
+        "from crescando.engine.statement.shape import _encode_array\n"
         "told = hashlib.sha256()\n"
         "encode = msgspec.msgpack.Encoder(enc_hook=_encode_array).encode\n"
         "for seed in range(6):\n"

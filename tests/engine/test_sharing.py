@@ -7,11 +7,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.join import ColumnIndex
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.sharing import SharedJoin
-from crescando.engine.statement import Kind, Operation, Projection, Shape, Term
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.match.join import ColumnIndex
+from crescando.engine.scan.match.sharing import SharedJoin
+from crescando.engine.statement.shape import Kind, Operation, Projection, Shape, Term
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports
@@ -123,7 +123,7 @@ def test_ranges_of_texts_are_found_by_codes_as_by_ranks(
         return probe(self, column)
 
     monkeypatch.setattr(ColumnIndex, "probe", watched)
-    monkeypatch.setattr("crescando.engine.join._ROWS_PER_TEXT", rows_per_text)
+    monkeypatch.setattr("crescando.engine.scan.match.join._ROWS_PER_TEXT", rows_per_text)
     assert _outcome(ScanEngine(64), 3, 0.3, size) == _outcome(KvEngine(), 3, 0.3, 120)
     assert any(ranked) == (rows_per_text > 0)
 

@@ -7,11 +7,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.engine.dictionary import DECODED_MAX, Pool, unify_equality, unify_order
-from crescando.engine.functions import Cause
-from crescando.engine.rejection import failure_of
-from crescando.engine.texts import like, like_bounds, like_matcher, literal_heads, parse_text
-from crescando.engine.values import Value
+from crescando.engine.columns.dictionary import DECODED_MAX, Pool, unify_equality, unify_order
+from crescando.engine.expressions.strings import like, like_bounds, like_matcher, literal_heads, parse_text
+from crescando.engine.expressions.values import Value
+from crescando.engine.scan.match.row_errors import failure_of
+from crescando.engine.statement.functions import Cause
 from crescando.schema import DataType
 from tests.engine import oracle
 from tests.engine.oracle import Err

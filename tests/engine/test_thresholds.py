@@ -15,30 +15,24 @@ from typing import Any
 
 import pytest
 
-from crescando.engine import (
-    aggregate,
-    computed,
-    cutting,
-    cycle,
-    dictionary,
-    evaluator,
-    grouping,
-    holding,
-    index,
-    join,
-    match,
-    order,
-    parallel,
-    rowset,
-    sampling,
-    scan,
-    streaks,
-    table,
-    terms,
-)
+from crescando.engine import parallel
+from crescando.engine.columns import dictionary
+from crescando.engine.expressions import aggregate, grouping
+from crescando.engine.expressions import evaluate as terms
+from crescando.engine.expressions import fused as evaluator
 from crescando.engine.parallel import Workers
-from crescando.engine.scan import ScanEngine
-from crescando.scanning import Team
+from crescando.engine.scan import cycle
+from crescando.engine.scan import engine as scan
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.match import computed, index, join, sampling
+from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.read import paging as cutting
+from crescando.engine.scan.read import rowset
+from crescando.engine.scan.write import coalescing as streaks
+from crescando.engine.scan.write import replay as order
+from crescando.engine.storage import segment_set as holding
+from crescando.engine.storage import table
+from crescando.runtime.scan_threads import Team
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
 

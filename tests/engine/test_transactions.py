@@ -14,8 +14,8 @@ import pytest
 
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.shape import (
     STEPS_MAX,
     Call,
     Column,

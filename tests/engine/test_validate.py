@@ -8,8 +8,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.functions import OPERATORS, Cause, aggregate_type, result_type
-from crescando.engine.statement import (
+from crescando.engine.statement.functions import OPERATORS, Cause, aggregate_type, result_type
+from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
     Assignment,

@@ -10,10 +10,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando import wire
 from crescando.engine.base import Results
-from crescando.engine.statement import Column
-from crescando.engine.written import Count, Rejection, Report, Written, cut_written, join_written
+from crescando.engine.statement.shape import Column
+from crescando.engine.write_results import Count, Rejection, Report, Written, cut_written, join_written
+from crescando.protocol import codec as wire
 from crescando.schema import DataType
 from crescando.types import RING_MAX, KeyRange, ProcessId
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Any
 
-from crescando.engine.aggregate import finish
 from crescando.engine.base import Failed, Results
-from crescando.engine.functions import result_type
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import (
+from crescando.engine.expressions.aggregate import finish
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.functions import result_type
+from crescando.engine.statement.shape import (
     Aggregate,
     Apply,
     Assignment,
@@ -20,7 +20,7 @@ from crescando.engine.statement import (
     Shape,
     Term,
 )
-from crescando.engine.written import Report
+from crescando.engine.write_results import Report
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, ProcessId
 from tests.engine.generator import as_column

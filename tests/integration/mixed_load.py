@@ -19,9 +19,9 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import crescando
-from crescando.client.base import Isolation
 from crescando.client.table import Table
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
+from crescando.protocol.requests import Isolation
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 SCHEMA = TableSchema(

@@ -11,10 +11,10 @@ import pytest
 
 import crescando
 from crescando.administration import moves
+from crescando.administration.api import Administration
 from crescando.administration.events import Occurrence
 from crescando.administration.moves import Move
-from crescando.administration.verbs import Administration
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -24,7 +24,7 @@ from crescando.errors import (
     SpecError,
     StatementError,
 )
-from crescando.roles.super import SuperTiming
+from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.rubberband.happenings import Began, Dropped, Joined, Left, TableChanged
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId

@@ -7,8 +7,8 @@ import time
 import pytest
 
 from crescando import agg, col
-from crescando.client.base import Isolation
 from crescando.errors import NoQuorumError, StatementError
+from crescando.protocol.requests import Isolation
 from tests.integration.stores import COUNTERS, N_COUNTERS, with_counters
 
 LEVELS: tuple[Isolation, ...] = ("basic", "snapshot", "sequential")

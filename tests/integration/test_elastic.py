@@ -8,13 +8,13 @@ from collections.abc import Callable
 import pytest
 
 import crescando
+from crescando.administration.api import Administration
 from crescando.administration.moves import Move
-from crescando.administration.verbs import Administration
-from crescando.client.base import Isolation
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import MoveDroppedError, SpecError
-from crescando.roles.healing import HealingPolicy
-from crescando.roles.super import SuperTiming
+from crescando.protocol.requests import Isolation
+from crescando.roles.supervisor.core import SuperTiming
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband.happenings import Began, Dropped, Ended, Failed
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId

@@ -18,8 +18,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, errors
-from crescando.roles.asked import Asked
-from crescando.roles.client import Client
+from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import Asked
 from tests.integration.stores import COUNTERS, N_COUNTERS, standstill, with_counters
 
 

@@ -11,7 +11,7 @@ import pytest
 import crescando
 from crescando import agg, errors
 from crescando.client.table import Table
-from crescando.engine.partition import position_of
+from crescando.engine.statement.partition import position_of
 from crescando.types import ProcessId
 from tests.integration.stores import N_COUNTERS, standstill, with_counters
 

@@ -12,8 +12,8 @@ import pytest
 
 import crescando
 from crescando import Store
-from crescando.client.stretches import STRETCH
-from crescando.submitted import AHEAD
+from crescando.client.futures.slices import STRETCH
+from crescando.composition.client_queue import AHEAD
 from tests.integration.test_failures import wait_for
 
 MANY = AHEAD + 3 * STRETCH

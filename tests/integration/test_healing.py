@@ -6,8 +6,8 @@ import threading
 
 import crescando
 from crescando import agg
-from crescando.roles.healing import HealingPolicy
-from crescando.roles.super import SuperTiming
+from crescando.roles.supervisor.core import SuperTiming
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.integration.stores import COUNTERS, N_COUNTERS

@@ -9,7 +9,7 @@ import pytest
 
 import crescando
 from crescando import LoadTicket, PartReceipt, PinTicket, Store
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import LoadGoneError, SnapshotExpiredError
 
 LEASE_S = 3.0

@@ -14,9 +14,8 @@ import pytest
 import crescando
 from crescando import ColumnDef, DataType, LoadOutcome, LoadTicket, PartReceipt, TableSchema, col
 from crescando.certificates import Authority
-from crescando.client.base import Pending, Request
-from crescando.cluster import Cluster
-from crescando.engine.statement import Kind, Shape
+from crescando.cluster.embedded import Cluster
+from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
     ClosedError,
     LoadConflictError,
@@ -27,7 +26,8 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.roles.load_messages import ChunkOrder, encode_chunk
+from crescando.protocol.loads import ChunkOrder, encode_chunk
+from crescando.protocol.requests import Pending, Request
 from crescando.routing.rubberband.messages import CloseLoad, CommitLoad, Winner
 from crescando.types import FULL_RING
 from tests.integration.test_failures import wait_for

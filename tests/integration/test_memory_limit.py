@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import crescando
 from crescando import agg
-from crescando.roles.memory import Memory
+from crescando.roles.storage.scheduler.backpressure import Memory
 from tests.integration.stores import COUNTERS
 from tests.integration.test_failures import replicas_agree, wait_for
 

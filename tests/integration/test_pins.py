@@ -15,10 +15,7 @@ import crescando
 from crescando import PinnedPart, PinTicket, agg, col
 from crescando.certificates import Authority
 from crescando.cli import elastic
-from crescando.client import pin
-from crescando.client import pinned as pinned_values
-from crescando.client.pinned import Hold
-from crescando.clusterfile import Seat
+from crescando.client.bulk import pin
 from crescando.errors import (
     DeadlineError,
     ReadFailedError,
@@ -28,9 +25,12 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
+from crescando.nodes.clusterfile import Seat
 from crescando.nodes.health import Health, NodeHealth
-from crescando.roles import pinning
-from crescando.roles.description import Hosts
+from crescando.protocol import pins as pinned_values
+from crescando.protocol.discovery import Hosts
+from crescando.protocol.pins import Hold
+from crescando.roles.storage.bulk import pin_worker as pinning
 from crescando.types import ProcessId
 from tests.integration.stores import N_COUNTERS, with_counters
 

@@ -12,12 +12,12 @@ from typing import Any
 import pytest
 
 import crescando
-from crescando.engine import cycle
-from crescando.engine.part import Part
-from crescando.engine.scan import ScanEngine
-from crescando.roles.cycles import Executed
-from crescando.roles.storage import Storage
-from crescando.scanning import ScanThreads, Team, worked_s
+from crescando.engine.scan import cycle
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.task import Part
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.cycles import Executed
+from crescando.runtime.scan_threads import ScanThreads, Team, worked_s
 from crescando.spec import ClusterSpec
 
 

@@ -8,8 +8,8 @@ import pytest
 
 import crescando
 from crescando.errors import RefusedError, SpecError
-from crescando.roles.following import configure
-from crescando.roles.super import Super
+from crescando.roles.membership import configure
+from crescando.roles.supervisor.core import Super
 from crescando.routing.rubberband import Suspect
 from crescando.types import ProcessId
 from tests.integration.stores import COUNTERS, with_counters

@@ -8,8 +8,8 @@ from __future__ import annotations
 import sys
 
 from crescando.nodes.__main__ import main
-from crescando.roles.following import Following
-from crescando.roles.lease import ServingLease
+from crescando.roles.membership import Following
+from crescando.roles.storage.lease import ServingLease
 
 CARELESS = "s2"
 

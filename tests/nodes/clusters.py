@@ -9,7 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 
 from crescando.certificates import Authority
-from crescando.clusterfile import ClusterFile, read_cluster_file
+from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 
 PATIENCE_S = 120.0
 """For machines that are slow and busy."""

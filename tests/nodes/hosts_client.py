@@ -11,8 +11,8 @@ import time
 
 import crescando
 from crescando.client.store import Store
+from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
-from crescando.remote import RemoteCluster
 from tests.nodes.clusters import PATIENCE_S, until
 
 

@@ -19,9 +19,9 @@ import crescando
 from crescando import col
 from crescando.certificates import Authority
 from crescando.cli.main import main
-from crescando.clusterfile import ClusterFile
 from crescando.errors import CredentialsError, DeadlineError, SessionRefusedError, SpecError
-from crescando.nodes.runs import Running, find_running, is_alive
+from crescando.nodes.clusterfile import ClusterFile
+from crescando.nodes.run_directory import Running, find_running, is_alive
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
 
 # One cluster for all of them, which change it: they belong to one worker, in their order.

@@ -10,12 +10,12 @@ from pathlib import Path
 import pytest
 
 from crescando.certificates import Authority
-from crescando.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes import doctor, health
-from crescando.nodes.asking import Heard
+from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
+from crescando.nodes.discovery import Heard
 from crescando.nodes.doctor import Finding, examine
-from crescando.nodes.looks import VERSION
-from crescando.roles.description import Described, Hosts
+from crescando.nodes.inspection import VERSION
+from crescando.protocol.discovery import Described, Hosts
 from tests.nodes.clusters import write_cluster
 
 

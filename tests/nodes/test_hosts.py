@@ -17,8 +17,8 @@ from typing import Any
 import pytest
 
 from crescando.certificates import Authority
-from crescando.clusterfile import ClusterFile, read_cluster_file
-from crescando.nodes.running import STOPPED
+from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
+from crescando.nodes.lifecycle import STOPPED
 from tests.nodes.clusters import PATIENCE_S
 from tests.nodes.hosts import Host, hosts, why_not
 

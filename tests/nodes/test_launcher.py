@@ -15,12 +15,12 @@ import pytest
 
 from crescando.cli import clusters
 from crescando.cli.main import main
-from crescando.clusterfile import ClusterFile
-from crescando.nodes import running
+from crescando.nodes import lifecycle as running
+from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.launcher import Launcher, _Again, _Child
-from crescando.nodes.running import ENDED, FAILED, run_node
-from crescando.nodes.runs import Running, find_running, is_alive
-from crescando.roles.following import LEFT
+from crescando.nodes.lifecycle import ENDED, FAILED, run_node
+from crescando.nodes.run_directory import Running, find_running, is_alive
+from crescando.roles.membership import LEFT
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 
 pytestmark = pytest.mark.slow

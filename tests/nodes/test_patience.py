@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from crescando.nodes.asking import ANSWER_S
-from crescando.nodes.places import AddressBook
-from crescando.remote import SILENT_S, STATUS_S, RemoteCluster
-from crescando.roles.description import NODE, Place
+from crescando.cluster.remote import SILENT_S, STATUS_S, RemoteCluster
+from crescando.nodes.address_book import AddressBook
+from crescando.nodes.discovery import ANSWER_S
+from crescando.protocol.discovery import NODE, Place
 from crescando.types import ProcessId
 
 

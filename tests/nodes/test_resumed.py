@@ -22,11 +22,11 @@ import pytest
 import crescando
 from crescando import col
 from crescando.client.store import Store
-from crescando.clusterfile import ClusterFile
+from crescando.cluster.remote import RemoteCluster
 from crescando.engine.base import Results
-from crescando.nodes.runs import end_running, find_running
-from crescando.remote import RemoteCluster
-from crescando.roles.messages import ReadBasic
+from crescando.nodes.clusterfile import ClusterFile
+from crescando.nodes.run_directory import end_running, find_running
+from crescando.protocol.messages import ReadBasic
 from crescando.transport.link import SocketChannel
 from crescando.types import ProcessId
 from tests.nodes.careless import CARELESS

@@ -12,7 +12,7 @@ import pytest
 from crescando.errors import SpecError
 from crescando.nodes import logs
 from crescando.nodes.logs import cut_logs, last_lines
-from crescando.nodes.runs import Running, find_running, is_held, make_folder, take, write_record
+from crescando.nodes.run_directory import Running, find_running, is_held, make_folder, take, write_record
 
 
 @pytest.fixture

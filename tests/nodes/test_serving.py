@@ -12,7 +12,8 @@ import pytest
 import crescando
 from crescando import Store, col
 from crescando.certificates import Authority, check
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
+from crescando.cluster.remote import RemoteCluster
 from crescando.errors import (
     CredentialsError,
     CrescandoError,
@@ -21,7 +22,6 @@ from crescando.errors import (
     SpecError,
     StatementError,
 )
-from crescando.remote import RemoteCluster
 from crescando.routing.rubberband.messages import DropChange, MessageId, Reconfigure
 from crescando.spec import ClusterSpec
 from crescando.transport.handshake import CLIENT_ROOM_BYTES, SocketLimits

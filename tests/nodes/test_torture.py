@@ -11,8 +11,8 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.client.base import ReadInParts, ReadOutcome, WriteOutcome
 from crescando.errors import RefusedError
+from crescando.protocol.requests import ReadInParts, ReadOutcome, WriteOutcome
 from crescando.types import Position, instance_of
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.torture.__main__ import WELL_MAX_S, WELL_P50_S, figures

@@ -12,12 +12,12 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 from functools import cache, partial
 
-from crescando.engine.statement import Operation
+from crescando.engine.statement.shape import Operation
 from crescando.routing.batch import Message
-from crescando.testing.cluster import SimulatedCluster
-from crescando.testing.faults import Fault, draw_faults
-from crescando.testing.judge import Appended, Judgement, judge_order
-from crescando.testing.trace import Delivered
+from crescando.testing.checks.judge import Appended, Judgement, judge_order
+from crescando.testing.checks.trace import Delivered
+from crescando.testing.harness.faults import Fault, draw_faults
+from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import KeyRange, ProcessId
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.testing.checkers import interpret
-from crescando.testing.judge import Appended
-from crescando.testing.workload import Model, Step
+from crescando.testing.checks.checkers import interpret
+from crescando.testing.checks.judge import Appended
+from crescando.testing.checks.workload import Model, Step
 from crescando.types import MessageKind, ProcessId
 from tests.paper.history import SEEDS, History, history
 

@@ -12,7 +12,7 @@ import random
 from collections import deque
 from dataclasses import dataclass, field
 
-from crescando.roles.healing import Healer, Healing, HealingPolicy
+from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
 from crescando.routing.rubberband import (

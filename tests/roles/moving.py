@@ -15,17 +15,24 @@ from typing import Any
 import msgspec
 import numpy as np
 
-from crescando import wire
-from crescando.client.base import Request
 from crescando.engine.base import Engine, Results
 from crescando.engine.kv import KvEngine
-from crescando.engine.statement import Call, Kind, Operation, encode_call, encode_parameters, encode_shapes
+from crescando.engine.statement.shape import (
+    Call,
+    Kind,
+    Operation,
+    encode_call,
+    encode_parameters,
+    encode_shapes,
+)
 from crescando.errors import SpecError
 from crescando.process import Output
-from crescando.roles.cycles import Execution
+from crescando.protocol import codec as wire
+from crescando.protocol.messages import Attach, Inquire
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Attach, Inquire
-from crescando.roles.storage import Storage
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.cycles import Execution
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Delivery, Message, gather, submission
 from crescando.routing.rubberband import (
@@ -40,7 +47,7 @@ from crescando.routing.rubberband import (
 )
 from crescando.routing.rubberband.planner import make_plan
 from crescando.scopes import common, covers, cut
-from crescando.testing.workload import SCHEMA, Workload
+from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId, Scope, position
 from tests.roles.stage import ScriptedMulticast
 from tests.routing.worlds import super_

@@ -10,14 +10,21 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.operations import Operations, Part, singles
-from crescando.engine.statement import Kind, Operation, Shape
-from crescando.roles import costs
-from crescando.roles.admission import FEW, QUANTUM, SHORT_FOR, SHORT_SHARE, Admission, Admitted
-from crescando.roles.bunches import Bunch
-from crescando.roles.costs import EACH_S, SCAN_S, Costs
-from crescando.roles.load import WORTH_SCANS
-from crescando.roles.restraint import HOLD_S, Restraint
+from crescando.engine.statement.operations import Operations, Part, singles
+from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.roles.storage.scheduler import budget as costs
+from crescando.roles.storage.scheduler.admission import (
+    FEW,
+    QUANTUM,
+    SHORT_FOR,
+    SHORT_SHARE,
+    Admission,
+    Admitted,
+)
+from crescando.roles.storage.scheduler.batches import Bunch
+from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, Costs
+from crescando.roles.storage.scheduler.load import WORTH_SCANS
+from crescando.roles.storage.scheduler.restraint import HOLD_S, Restraint
 from crescando.types import FULL_RING, ProcessId
 
 READS = [Shape(Kind.READ, table, 0) for table in range(1, 5)]

@@ -8,15 +8,15 @@ from collections import deque
 import msgspec
 import pytest
 
-from crescando.client.base import Alike, Isolation, LoadEnd, Request
-from crescando.engine.statement import decode_call, decode_shapes, encode_alike, encode_calls
+from crescando.engine.statement.shape import decode_call, decode_shapes, encode_alike, encode_calls
 from crescando.errors import ClosedError
-from crescando.roles.asked import Asked, Waiting
-from crescando.roles.behind import Behind
-from crescando.roles.direct import DirectReads
-from crescando.roles.flight import READ
-from crescando.roles.payload import TOGETHER, Packing, Spread
-from crescando.roles.requests import Requests
+from crescando.protocol.requests import Alike, Isolation, LoadEnd, Request
+from crescando.roles.client.queue import Requests
+from crescando.roles.client.reads.direct import DirectReads
+from crescando.roles.client.tracking.behind import Behind
+from crescando.roles.client.tracking.in_flight import READ
+from crescando.roles.client.tracking.payload import TOGETHER, Packing, Spread
+from crescando.roles.client.tracking.records import Asked, Waiting
 from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.test_client import ME, S0, Desk, rows, wrote
@@ -140,7 +140,7 @@ def test_no_more_is_encoded_than_a_stretch_beyond_what_fits(monkeypatch: pytest.
         encoded.append(len(parameters))
         return encode_alike(shape, parameters)
 
-    monkeypatch.setattr("crescando.roles.payload.encode_alike", counted)
+    monkeypatch.setattr("crescando.roles.client.tracking.payload.encode_alike", counted)
     write = add(1, 1)
     long = Alike(write.shape, [(1, "x" * 1_000)] * 2_000, [write.ranges] * 2_000, "sequential")
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from crescando.errors import SpecError
-from crescando.roles.balancing import BalancingPolicy
-from crescando.roles.messages import Weigh, Weighs
+from crescando.protocol.messages import Weigh, Weighs
+from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.routing.rubberband import Rebalance, Reconfigure
 from crescando.types import ProcessId
 from tests.roles.stage import sent

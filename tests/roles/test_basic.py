@@ -9,9 +9,8 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from crescando.client.base import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement import Column
+from crescando.engine.statement.shape import Column
 from crescando.errors import (
     ClosedError,
     CountUnknownError,
@@ -21,17 +20,18 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.roles.layout import ASK_S
+from crescando.protocol.messages import BasicRefused, Forget, Inquire, Inquired, ReadBasic
+from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
+from crescando.roles.client.reads.config_cache import ASK_S
+from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S
+from crescando.roles.client.reads.standing import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
 from crescando.roles.limits import ClientLimits
-from crescando.roles.messages import BasicRefused, Forget, Inquire, Inquired, ReadBasic
-from crescando.roles.snapshot import LIFE_S, PATIENCE_S
-from crescando.roles.standing import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Inject, Quorum, ReadRefused
 from crescando.routing.rubberband import CreateTable, Rubberband, Suspect, encode_message
 from crescando.schema import DataType
-from crescando.testing.workload import SCHEMA
+from crescando.testing.checks.workload import SCHEMA
 from crescando.types import KeyRange, MessageKind, ProcessId
 from tests.roles import test_client
 from tests.roles.stage import sent

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.roles.cycles import Execution
-from crescando.roles.ledger import FORGOTTEN_MAX
-from crescando.roles.messages import Answered, Forget, Inquire, Inquired
+from crescando.protocol.messages import Answered, Forget, Inquire, Inquired
+from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.outcome_cache import FORGOTTEN_MAX
 from tests.roles.stage import sent
 from tests.roles.test_storage import ALICE, BOB, Desk, add, insert, read_all
 from tests.roles.test_storage_reads import inject, part

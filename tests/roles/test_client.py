@@ -8,11 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.client.base import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.consensus.base import Ballot
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement import Column, decode_call, decode_shapes
-from crescando.engine.written import Count, Written
+from crescando.engine.statement.shape import Column, decode_call, decode_shapes
+from crescando.engine.write_results import Count, Written
 from crescando.errors import (
     ClosedError,
     CountUnknownError,
@@ -22,11 +21,12 @@ from crescando.errors import (
     RefusedError,
 )
 from crescando.process import Output
-from crescando.roles.client import Client
-from crescando.roles.completion import Completion, one_by_one
-from crescando.roles.inquiry import ASKED_MAX, PROMISED
+from crescando.protocol.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, Queued, ReadReplica
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
+from crescando.roles.client.core import Client
+from crescando.roles.client.outcomes import ASKED_MAX, PROMISED
+from crescando.roles.client.tracking.completion import Completion, one_by_one
 from crescando.roles.limits import ClientLimits
-from crescando.roles.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, Queued, ReadReplica
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Welcome
 from crescando.routing.rubberband import Rubberband

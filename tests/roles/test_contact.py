@@ -6,9 +6,9 @@ import pytest
 
 from crescando.errors import CrescandoError, OperationError, ReadLostError, RefusedError
 from crescando.process import Output
-from crescando.roles.contact import LOOKS, Contact
+from crescando.protocol.messages import Ping, Pong, ReadReplica
+from crescando.roles.client.liveness import LOOKS, Contact
 from crescando.roles.limits import ClientLimits
-from crescando.roles.messages import Ping, Pong, ReadReplica
 from crescando.routing.ecast.messages import Quorum
 from crescando.types import FULL_RING, ProcessId
 from tests.roles.stage import sent

@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import Piece
-from crescando.roles.areas import Areas, Hand, Make, OpenArea, TakeImage
-from crescando.roles.copy_messages import CopyId
-from crescando.roles.cycles import COPY_SHARE, CopyWork
+from crescando.protocol.migration import CopyId
+from crescando.roles.storage.bulk.migration_worker import Areas, Hand, Make, OpenArea, TakeImage
+from crescando.roles.storage.cycles import COPY_SHARE, CopyWork
 from crescando.routing.rubberband.messages import MessageId
 from crescando.types import FULL_RING, ProcessId
 

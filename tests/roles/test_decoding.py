@@ -9,9 +9,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.constants import as_value
-from crescando.engine.operations import Interleaved, Operations
-from crescando.engine.statement import (
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import from_column
+from crescando.engine.statement.operations import Interleaved, Operations
+from crescando.engine.statement.shape import (
     Apply,
     Call,
     ColumnRef,
@@ -24,10 +25,9 @@ from crescando.engine.statement import (
     encode_call,
     encode_parameters,
 )
-from crescando.engine.values import from_column
-from crescando.roles.bunches import Bunch
-from crescando.roles.decoding import RUN_MIN, decode_together
-from crescando.roles.shapes import KnownShape, Shapes
+from crescando.roles.storage.scheduler.batches import Bunch
+from crescando.roles.storage.scheduler.decoding import RUN_MIN, decode_together
+from crescando.roles.storage.scheduler.shapes import KnownShape, Shapes
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.schema import DataType
 from crescando.types import FULL_RING, MessageKind, ProcessId

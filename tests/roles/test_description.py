@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import msgspec
 
-from crescando.roles.description import (
+from crescando.protocol.codec import decoder_for, encode
+from crescando.protocol.discovery import (
     Asker,
     ChangeRouters,
     Describe,
@@ -16,7 +17,6 @@ from crescando.roles.description import (
     node_of,
 )
 from crescando.types import ProcessId
-from crescando.wire import decoder_for, encode
 
 ME, NODE, OTHER = ProcessId("client", "app", 7), node_of("r1"), node_of("r2")
 ROUTER = ProcessId("router", "r1", 2)

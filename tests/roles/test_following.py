@@ -6,12 +6,12 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import RemoteProtocolError
-from crescando.roles.areas import TableChange
-from crescando.roles.following import Following
-from crescando.roles.messages import Attach, Explain, Inquire, Inquired, Ping, Pong, ReadReplica
-from crescando.roles.storage import Storage
+from crescando.protocol.messages import Attach, Explain, Inquire, Inquired, Ping, Pong, ReadReplica
+from crescando.roles.membership import Following
+from crescando.roles.storage.bulk.migration_worker import TableChange
+from crescando.roles.storage.core import Storage
 from crescando.routing.base import NotStable, StableEvent
 from crescando.routing.batch import Delivery, gather, submission
 from crescando.routing.rubberband import (

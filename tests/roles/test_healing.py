@@ -7,7 +7,7 @@ from collections.abc import Callable, Hashable, Mapping
 import pytest
 
 from crescando.errors import SpecError
-from crescando.roles.healing import Healer, HealingPolicy
+from crescando.roles.supervisor.repair import Healer, HealingPolicy
 from crescando.routing.rubberband import Reconfigure, Replace, Rubberband
 from crescando.routing.rubberband.healing import NEVER, RingHealer
 from crescando.routing.rubberband.membership import Membership

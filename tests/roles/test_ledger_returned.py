@@ -7,10 +7,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine.statement import Column
-from crescando.engine.written import Count, Report, Written, join_written
-from crescando.roles import ledger
-from crescando.roles.messages import Inquire
+from crescando.engine.statement.shape import Column
+from crescando.engine.write_results import Count, Report, Written, join_written
+from crescando.protocol.messages import Inquire
+from crescando.roles.storage import outcome_cache as ledger
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.reports import reports

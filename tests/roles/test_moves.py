@@ -9,9 +9,9 @@ from typing import Any
 
 import pytest
 
-from crescando import wire
-from crescando.engine.scan import ScanEngine
-from crescando.roles.copy_messages import AskCopies, CopiesTold, CopyUnknown
+from crescando.engine.scan.engine import ScanEngine
+from crescando.protocol import codec as wire
+from crescando.protocol.migration import AskCopies, CopiesTold, CopyUnknown
 from crescando.roles.limits import StorageLimits
 from crescando.routing.rubberband import (
     AddColumn,
@@ -27,7 +27,7 @@ from crescando.routing.rubberband import (
     decode_message,
 )
 from crescando.schema import ColumnDef, DataType
-from crescando.testing.workload import KEYS, SCHEMA
+from crescando.testing.checks.workload import KEYS, SCHEMA
 from crescando.types import RING_MAX, ProcessId
 from tests.roles.moving import ADMIN, ALICE, BOB, WORK, Town
 from tests.roles.stage import sent

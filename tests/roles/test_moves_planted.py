@@ -8,15 +8,15 @@ from typing import Any
 import pytest
 
 from crescando.engine.base import Engine
-from crescando.engine.operations import Entry
+from crescando.engine.statement.operations import Entry
 from crescando.errors import CrescandoError
-from crescando.roles import areas
-from crescando.roles.areas import Areas, Barrier, Recut, TakeImage
-from crescando.roles.copies import Copies
-from crescando.roles.cycles import Executed, Execution
-from crescando.roles.incoming import Incoming
-from crescando.roles.outgoing import Outgoing
-from crescando.roles.reporting import Reporter
+from crescando.roles.storage.bulk import migration_worker as areas
+from crescando.roles.storage.bulk.migration import Copies
+from crescando.roles.storage.bulk.migration_receiver import Incoming
+from crescando.roles.storage.bulk.migration_sender import Outgoing
+from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Recut, TakeImage
+from crescando.roles.storage.cycles import Executed, Execution
+from crescando.roles.storage.reporting import Reporter
 from crescando.scopes import cut, subtract
 from tests.roles import test_moves
 

@@ -5,12 +5,12 @@ from __future__ import annotations
 import msgspec
 import numpy as np
 
-from crescando.client.base import Piece
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement import Column
-from crescando.engine.written import Written
-from crescando.roles.answers import Parts, answers_of
-from crescando.roles.outbox import LONG_BYTES, PIECES_OPEN_MAX, Outbox
+from crescando.engine.statement.shape import Column
+from crescando.engine.write_results import Written
+from crescando.protocol.requests import Piece
+from crescando.roles.client.tracking.reassembly import Parts, answers_of
+from crescando.roles.storage.outbox import LONG_BYTES, PIECES_OPEN_MAX, Outbox
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
 

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from collections import deque
 
-from crescando.client.base import Request
-from crescando.engine.statement import ColumnRef, Kind, Projection, Shape
-from crescando.roles.payload import Packing
+from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
+from crescando.protocol.requests import Request
+from crescando.roles.client.tracking.payload import Packing
 from crescando.schema import DataType
 from crescando.types import FULL_RING
 

@@ -8,7 +8,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.client.pinned import (
+from crescando.engine.scan.bulk import pinned
+from crescando.engine.statement.shape import Kind, Shape, encode_parameters
+from crescando.protocol.messages import AskPinned, PinAnswered
+from crescando.protocol.pins import (
     Fetch,
     Fetched,
     Hold,
@@ -20,12 +23,10 @@ from crescando.client.pinned import (
     Release,
     Renew,
 )
-from crescando.engine import pinned
-from crescando.engine.statement import Kind, Shape, encode_parameters
-from crescando.roles import pinning, pins
 from crescando.roles.limits import StorageLimits
-from crescando.roles.memory import Memory
-from crescando.roles.messages import AskPinned, PinAnswered
+from crescando.roles.storage.bulk import pin_worker as pinning
+from crescando.roles.storage.bulk import pins
+from crescando.roles.storage.scheduler.backpressure import Memory
 from crescando.routing.rubberband import DropTable, Pin, encode_message
 from crescando.types import FULL_RING, KeyRange, ProcessId
 from tests.engine.workbench import apply, par

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from crescando.roles.messages import Retire, Retires
+from crescando.protocol.messages import Retire, Retires
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.rubberband import Join, Leave
 from tests.roles.stage import sent

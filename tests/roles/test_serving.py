@@ -10,13 +10,13 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.base import Request
 from crescando.engine.base import Results
 from crescando.process import Output
-from crescando.roles.lease import RENEWALS, ServingLease
+from crescando.protocol.messages import Attach, BasicRefused, Forget, Ping, Pong, ReadBasic, ReadReplica
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Attach, BasicRefused, Forget, Ping, Pong, ReadBasic, ReadReplica
-from crescando.roles.serving import Serving, covers
+from crescando.roles.storage.lease import RENEWALS, ServingLease
+from crescando.roles.storage.leased_reads import Serving, covers
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused

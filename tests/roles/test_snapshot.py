@@ -10,15 +10,15 @@ import numpy as np
 import pytest
 from msgspec.structs import replace
 
-from crescando.client.base import ReadOutcome, SchemaChanged
 from crescando.engine.base import Failed, Results, Rows
-from crescando.engine.statement import Column, decode_call, decode_shapes, encode_parameters
+from crescando.engine.statement.shape import Column, decode_call, decode_shapes, encode_parameters
 from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedError
 from crescando.process import Output
-from crescando.roles.answers import answers_of
+from crescando.protocol.requests import ReadOutcome, SchemaChanged
+from crescando.roles.client.reads.retry import Patience
+from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S, PAUSE_S, RETRY_S, SnapshotReads
+from crescando.roles.client.tracking.reassembly import answers_of
 from crescando.roles.limits import ClientLimits
-from crescando.roles.patience import Patience
-from crescando.roles.snapshot import LIFE_S, PATIENCE_S, PAUSE_S, RETRY_S, SnapshotReads
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import HEADER_BYTES
 from crescando.routing.ecast.messages import Inject, Quorum, ReadRefused

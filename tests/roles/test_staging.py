@@ -9,12 +9,10 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.base import LOAD_REPEAT, load_digest
 from crescando.engine.base import Failed
-from crescando.engine.loads import Commit, LoadStep, Seal, Stage
-from crescando.engine.statement import Column, Kind, Shape, encode_parameters
-from crescando.roles.limits import StorageLimits
-from crescando.roles.load_messages import (
+from crescando.engine.statement.load_steps import Commit, LoadStep, Seal, Stage
+from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
+from crescando.protocol.loads import (
     CHUNK_BYTES_MAX,
     AskStaged,
     Bring,
@@ -26,7 +24,9 @@ from crescando.roles.load_messages import (
     decode_chunk,
     encode_chunk,
 )
-from crescando.roles.staging import AGAIN_S, FETCH_S, SAID_MAX, VAIN_MAX, Staging
+from crescando.protocol.requests import LOAD_REPEAT, load_digest
+from crescando.roles.limits import StorageLimits
+from crescando.roles.storage.bulk.staging import AGAIN_S, FETCH_S, SAID_MAX, VAIN_MAX, Staging
 from crescando.routing.rubberband.loads import Load, LoadOrder, Loads, digest_of
 from crescando.routing.rubberband.messages import HaveLoad, Winner
 from crescando.schema import DataType

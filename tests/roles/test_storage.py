@@ -12,18 +12,19 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.base import Request
-from crescando.engine import answers, cutting
 from crescando.engine.base import Results
-from crescando.engine.scan import ScanEngine
-from crescando.engine.statement import Kind, Operation, encode_call, encode_parameters, encode_shapes
+from crescando.engine.scan import results as answers
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.read import paging as cutting
+from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters, encode_shapes
 from crescando.process import Output
-from crescando.roles.areas import TableChange
-from crescando.roles.cycles import Execution
+from crescando.protocol.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, ReadReplica, Taken
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Answered, Attach, Inquire, Inquired, Ping, Pong, ReadReplica, Taken
-from crescando.roles.outbox import PIECES_OPEN_MAX
-from crescando.roles.storage import Storage
+from crescando.roles.storage.bulk.migration_worker import TableChange
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.outbox import PIECES_OPEN_MAX
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Delivery, Message, gather, submission
 from crescando.routing.ecast.messages import Lease, LeaseRequest
@@ -37,7 +38,7 @@ from crescando.routing.rubberband import (
     encode_message,
 )
 from crescando.schema import ColumnDef, DataType
-from crescando.testing.workload import SCHEMA, Workload
+from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING, MessageKind, ProcessId, Scope, position
 from tests.engine.reports import reports
 from tests.roles.stage import ScriptedMulticast, sent

@@ -6,11 +6,11 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.client.base import Request
 from crescando.engine.base import Results
-from crescando.engine.statement import Kind, encode_shapes
+from crescando.engine.statement.shape import Kind, encode_shapes
+from crescando.protocol.messages import Inquire, Inquired
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Inquire, Inquired
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import ReadRefused

@@ -7,13 +7,13 @@ from typing import Any
 
 import pytest
 
-from crescando.client.base import Request
 from crescando.engine.base import Results
-from crescando.engine.operations import Interleaved, Operations
-from crescando.roles import decoding
+from crescando.engine.statement.operations import Interleaved, Operations
+from crescando.protocol.messages import Forget
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Forget
-from crescando.testing.workload import GROUPS, KEYS
+from crescando.roles.storage.scheduler import decoding
+from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.types import FULL_RING, KeyRange, Scope
 from tests.roles.test_storage import ALICE, BOB, WORK, Desk, counts
 

@@ -7,10 +7,10 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.client.base import Request
-from crescando.engine.statement import STEPS_MAX, Call, encode_call, encode_parameters, encode_shapes
+from crescando.engine.statement.shape import STEPS_MAX, Call, encode_call, encode_parameters, encode_shapes
+from crescando.protocol.messages import Inquire, Inquired
+from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Inquire, Inquired
 from crescando.routing.batch import Message
 from crescando.types import FULL_RING, MessageKind
 from tests.engine.reports import reports

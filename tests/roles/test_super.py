@@ -6,11 +6,11 @@ import msgspec
 import numpy as np
 
 from crescando.process import Output
-from crescando.roles.balancing import BalancingPolicy
-from crescando.roles.healing import HealingPolicy
-from crescando.roles.messages import Ping, Pong, Watched
-from crescando.roles.messages import Watch as Question
-from crescando.roles.super import Super, SuperTiming
+from crescando.protocol.messages import Ping, Pong, Watched
+from crescando.protocol.messages import Watch as Question
+from crescando.roles.supervisor.balancing import BalancingPolicy
+from crescando.roles.supervisor.core import Super, SuperTiming
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import gather, submission
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState

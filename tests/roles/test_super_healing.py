@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from crescando.roles.healing import HealingPolicy
-from crescando.roles.messages import Pong
+from crescando.protocol.messages import Pong
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.base import NotStable, StableEvent
 from crescando.routing.rubberband import (
     DropChange,

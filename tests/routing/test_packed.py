@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando import wire
 from crescando.errors import RemoteProtocolError
+from crescando.protocol import codec as wire
 from crescando.routing import packed
 from crescando.routing.batch import Delivery, Submission, fault_of, offsets_of
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Inject, Route

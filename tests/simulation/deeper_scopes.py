@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 import time
 
-from crescando.testing.exhaustive import Explorer
-from crescando.testing.membership_scope import MembershipScope
+from crescando.testing.modelcheck.exhaustive import Explorer
+from crescando.testing.modelcheck.membership_scope import MembershipScope
 from tests.simulation.membership_scopes import CHANGES, LARGER_CHANGES, follow_up
 from tests.simulation.small_scopes import CASES, LARGER_CASES
 

@@ -12,10 +12,10 @@ import pytest
 
 from crescando.engine.base import Piece
 from crescando.errors import InvariantError
-from crescando.roles.areas import Areas, EndCopy, Recut, TakeImage, _Area
-from crescando.roles.copies import Copies
-from crescando.roles.cycles import Execution
-from crescando.roles.incoming import Incoming
+from crescando.roles.storage.bulk.migration import Copies
+from crescando.roles.storage.bulk.migration_receiver import Incoming
+from crescando.roles.storage.bulk.migration_worker import Areas, EndCopy, Recut, TakeImage, _Area
+from crescando.roles.storage.cycles import Execution
 from crescando.routing.base import Refusal
 from crescando.routing.rubberband import config as config_module
 from crescando.routing.rubberband.admission import admitted

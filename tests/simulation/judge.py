@@ -41,7 +41,7 @@ def world_of(config: Rubberband) -> World:
 
 
 class TwinJudge:
-    """A `crescando.testing.judge.Judge` over `World`."""
+    """A `crescando.testing.checks.judge.Judge` over `World`."""
 
     def is_member(self, world: World, process: ProcessId) -> bool:
         return process in world.view.everyone

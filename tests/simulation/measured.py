@@ -17,15 +17,15 @@ from typing import Any
 import pytest
 from msgspec import structs
 
-from crescando.client.base import Request
 from crescando.consensus.multipaxos.messages import Accept
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import ProcessCore
-from crescando.roles.client import Client
-from crescando.roles.decoding import OPERATION_BYTES
+from crescando.protocol.requests import Request
+from crescando.roles.client.core import Client
 from crescando.roles.limits import ClientLimits, StorageLimits
-from crescando.roles.storage import Storage
-from crescando.roles.super import SuperTiming
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES
+from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.batch import HEADER_BYTES
 from crescando.routing.ecast import limits as limits_module
 from crescando.routing.ecast import mseq as mseq_module
@@ -35,7 +35,7 @@ from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.router import Router
 from crescando.spec import ClusterSpec
-from crescando.testing.cluster import ClientScript, SimulatedCluster
+from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 

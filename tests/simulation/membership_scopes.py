@@ -15,12 +15,12 @@ from crescando.consensus.multipaxos.messages import Accept, Canvass, Heartbeat, 
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
-from crescando.testing.broadcast_scope import Steady
-from crescando.testing.calm import Calm
-from crescando.testing.exhaustive import Explorer, Violation
-from crescando.testing.membership_scope import MembershipScope
-from crescando.testing.scope import Left
-from crescando.testing.whole import Action
+from crescando.testing.modelcheck.broadcast_scope import Steady
+from crescando.testing.modelcheck.exhaustive import Explorer, Violation
+from crescando.testing.modelcheck.liveness import Calm
+from crescando.testing.modelcheck.membership_scope import MembershipScope
+from crescando.testing.modelcheck.scope import Left
+from crescando.testing.modelcheck.state import Action
 from crescando.types import ProcessId
 from tests.simulation.small_scopes import LED, R1, R2, R3, Case, may_change, only
 

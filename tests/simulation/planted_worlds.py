@@ -11,10 +11,10 @@ from dataclasses import replace
 
 import pytest
 
-from crescando.testing.faults import Fault
-from crescando.testing.order_run import draw_order_faults, run_order_seed
+from crescando.testing.harness.faults import Fault
+from crescando.testing.harness.verdict import Verdict
+from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.runs import WORLDS, Known
-from crescando.testing.verdict import Verdict
 from tests.simulation.plants import never_ask_a_router_again
 
 

@@ -19,7 +19,7 @@ from crescando.routing.ecast.fellows import Fellows
 from crescando.routing.ecast.messages import Deliver
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.router import Router
-from crescando.testing.factories import Factories
+from crescando.testing.harness.factories import Factories
 from crescando.types import MessageKind, ProcessId
 
 Plant = Callable[[pytest.MonkeyPatch], Factories]

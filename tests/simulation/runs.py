@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from crescando.engine.scan import ScanEngine
-from crescando.testing.factories import Factories
-from crescando.testing.faults import KINDS
-from crescando.testing.simulation import Verdict, run_seed
+from crescando.engine.scan.engine import ScanEngine
+from crescando.testing.harness.factories import Factories
+from crescando.testing.harness.faults import KINDS
+from crescando.testing.simulation.run import Verdict, run_seed
 from tests.simulation.judge import TwinJudge, world_of
 
 

@@ -23,11 +23,11 @@ from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import Deliver, Welcome
 from crescando.routing.ecast.router import Router
-from crescando.testing.broadcast_scope import TIMING, BroadcastScope, Steady
-from crescando.testing.ecast_scope import ECastScope
-from crescando.testing.exhaustive import Exploration, Explorer
-from crescando.testing.scope import Ask, Left, Scope
-from crescando.testing.whole import SETTLE, Action
+from crescando.testing.modelcheck.broadcast_scope import TIMING, BroadcastScope, Steady
+from crescando.testing.modelcheck.ecast_scope import ECastScope
+from crescando.testing.modelcheck.exhaustive import Exploration, Explorer
+from crescando.testing.modelcheck.scope import Ask, Left, Scope
+from crescando.testing.modelcheck.state import SETTLE, Action
 from crescando.types import ProcessId
 
 R1, R2, R3 = (ProcessId("router", f"r{i}", 1) for i in (1, 2, 3))

@@ -17,11 +17,11 @@ import msgspec
 import pytest
 
 from crescando.consensus.multipaxos.learner import Learner
-from crescando.engine.written import Written
-from crescando.roles.client import Client
-from crescando.roles.ledger import WrittenRecord
-from crescando.roles.storage import Storage
-from crescando.roles.super import SuperTiming
+from crescando.engine.write_results import Written
+from crescando.roles.client.core import Client
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.outcome_cache import WrittenRecord
+from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.batch import Message, Submission, submission
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast import proposer as proposer_module

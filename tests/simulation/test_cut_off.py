@@ -7,9 +7,9 @@ import pytest
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.routing.ecast.fellows import Fellows
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.testing.groups import GroupsScenario
-from crescando.testing.order import OrderSpec, OrderWorld
-from crescando.testing.order_run import run_order_seed
+from crescando.testing.ordering.groups import GroupsScenario
+from crescando.testing.ordering.run import run_order_seed
+from crescando.testing.ordering.world import OrderSpec, OrderWorld
 from crescando.types import ProcessId
 
 SEED = 554147

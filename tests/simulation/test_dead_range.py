@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.client.base import WriteOutcome
 from crescando.errors import OperationError, ReadLostError, RefusedError
+from crescando.protocol.requests import WriteOutcome
 from crescando.routing.rubberband.messages import AddColumn
 from crescando.schema import ColumnDef, DataType
 from crescando.spec import ClusterSpec
-from crescando.testing.workload import SCHEMA
+from crescando.testing.checks.workload import SCHEMA
 from crescando.types import ProcessId
 from tests.simulation.test_lost_outcomes import Story
 

@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 
 from crescando.consensus.multipaxos.replica import Replica
-from crescando.testing.broadcast_scope import TIMING, Steady
-from crescando.testing.duplicate import duplicate, identity
+from crescando.testing.modelcheck.broadcast_scope import TIMING, Steady
+from crescando.testing.modelcheck.clone import duplicate, identity
 from tests.simulation.small_scopes import FIRST, R1, R2
 
 

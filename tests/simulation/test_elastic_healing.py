@@ -7,13 +7,13 @@ from functools import partial
 
 import pytest
 
-from crescando.roles.healing import HealingPolicy
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import Rubberband
 from crescando.spec import ClusterSpec
-from crescando.testing.faults import Fault, draw_faults
-from crescando.testing.judge import ConfigJudge
-from crescando.testing.simulation import judge_cluster, load, run_to_rest
+from crescando.testing.checks.judge import ConfigJudge
+from crescando.testing.harness.faults import Fault, draw_faults
+from crescando.testing.simulation.run import judge_cluster, load, run_to_rest
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 from tests.simulation.test_joining import HealingCluster

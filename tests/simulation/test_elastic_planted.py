@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.testing.elastic import ELASTIC_KINDS
+from crescando.testing.simulation.elastic import ELASTIC_KINDS
 from tests.simulation.elastic_plants import AIMED_AT, BREAKS, ELASTIC_PLANTS, NAMED_BY
 from tests.simulation.elastic_runs import run_elastic
 

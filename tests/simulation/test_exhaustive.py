@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.testing.exhaustive import Explorer
-from crescando.testing.scope import Left
-from crescando.testing.whole import END, SETTLE, Whole
+from crescando.testing.modelcheck.exhaustive import Explorer
+from crescando.testing.modelcheck.scope import Left
+from crescando.testing.modelcheck.state import END, SETTLE, Whole
 from tests.simulation.membership_scopes import RECONFIGURATION_PLANTS
 from tests.simulation.small_scopes import CASES, LED, PLANTS, R2, Plant, group, only, promise_without_votes
 

@@ -7,9 +7,9 @@ from statistics import median
 
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.routing.ecast.limits import RouterLimits
-from crescando.testing.groups import GroupsScenario
-from crescando.testing.member import Member
-from crescando.testing.order import OrderSpec, OrderWorld
+from crescando.testing.ordering.groups import GroupsScenario
+from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.world import OrderSpec, OrderWorld
 from crescando.types import ProcessId
 
 KILLS = 20

@@ -15,15 +15,15 @@ import pytest
 
 pytest.importorskip("cryptography")
 
-from crescando import wire
 from crescando.errors import RemoteProtocolError
-from crescando.permits import PERMITS, ROLES, SENDERS
-from crescando.roles.messages import Explain, Forget, ReadReplica, Retire
-from crescando.roles.storage import Storage
-from crescando.testing.cluster import SimulatedCluster
-from crescando.testing.elastic import ElasticCluster
+from crescando.protocol import codec as wire
+from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.protocol.messages import Explain, Forget, ReadReplica, Retire
+from crescando.roles.storage.core import Storage
 from crescando.testing.runs import small_engine
-from crescando.testing.simulation import load, run_to_rest
+from crescando.testing.simulation.cluster import SimulatedCluster
+from crescando.testing.simulation.elastic import ElasticCluster
+from crescando.testing.simulation.run import load, run_to_rest
 from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated

@@ -15,10 +15,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando import wire
-from crescando.client import pinned
 from crescando.consensus.base import EPOCH_SHIFT, Ballot
-from crescando.engine.statement import (
+from crescando.engine.statement.shape import (
     ColumnRef,
     Kind,
     Projection,
@@ -28,17 +26,19 @@ from crescando.engine.statement import (
     encode_shapes,
 )
 from crescando.errors import RemoteProtocolError
-from crescando.permits import PERMITS
-from crescando.roles import copy_messages as copying
-from crescando.roles import load_messages as loading
-from crescando.roles import messages as direct
-from crescando.roles.storage import Storage
+from crescando.protocol import codec as wire
+from crescando.protocol import loads as loading
+from crescando.protocol import messages as direct
+from crescando.protocol import migration as copying
+from crescando.protocol import pins as pinned
+from crescando.protocol.authorization import PERMITS
+from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message, gather, submission
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.rubberband.messages import ConfigMessage, Join, Pin, encode_message
-from crescando.testing.cluster import SimulatedCluster
 from crescando.testing.runs import small_engine
-from crescando.testing.simulation import load
+from crescando.testing.simulation.cluster import SimulatedCluster
+from crescando.testing.simulation.run import load
 from crescando.transport.base import Channel, Endpoint
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId
 

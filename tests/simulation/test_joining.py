@@ -9,15 +9,15 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.roles.following import Following
-from crescando.roles.storage import Storage
-from crescando.roles.super import Super
+from crescando.roles.membership import Following
+from crescando.roles.storage.core import Storage
+from crescando.roles.supervisor.core import Super
 from crescando.routing.base import MulticastEvent
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband import Ring, Rubberband
-from crescando.testing.checkers import (
+from crescando.testing.checks.checkers import (
     check_agreement,
     check_delivery,
     check_liveness,
@@ -25,10 +25,10 @@ from crescando.testing.checkers import (
     check_scopes,
     check_verdicts,
 )
-from crescando.testing.cluster import SimulatedCluster
-from crescando.testing.factories import Factories
-from crescando.testing.faults import KINDS, draw_faults
-from crescando.testing.judge import ConfigJudge, judge_order
+from crescando.testing.checks.judge import ConfigJudge, judge_order
+from crescando.testing.harness.factories import Factories
+from crescando.testing.harness.faults import KINDS, draw_faults
+from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 

@@ -14,14 +14,14 @@ import msgspec
 import pytest
 
 from crescando.engine.kv import KvEngine
-from crescando.engine.scan import ScanEngine
+from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import InvariantError
-from crescando.roles import staging
-from crescando.roles.beside import Beside
-from crescando.roles.orphans import Orphans
-from crescando.roles.staging import Staging
+from crescando.roles.client.chunk_upload import Beside
+from crescando.roles.storage.bulk import staging
+from crescando.roles.storage.bulk.staging import Staging
+from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.routing.rubberband.loads import Loads
-from crescando.testing.loading_run import run_loading_seed
+from crescando.testing.simulation.loading_run import run_loading_seed
 from tests.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation

@@ -12,13 +12,13 @@ from collections.abc import Iterable
 
 import pytest
 
-from crescando.client.base import Request, WriteOutcome
 from crescando.errors import CountUnknownError, ReadLostError, RefusedError
-from crescando.roles.client import Client
+from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.client.core import Client
 from crescando.roles.limits import StorageLimits
 from crescando.spec import ClusterSpec
-from crescando.testing.cluster import ClientScript, Outcome, SimulatedCluster
-from crescando.testing.workload import counts_of
+from crescando.testing.checks.workload import counts_of
+from crescando.testing.simulation.cluster import ClientScript, Outcome, SimulatedCluster
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 

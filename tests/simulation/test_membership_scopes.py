@@ -9,10 +9,10 @@ import pytest
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
-from crescando.testing.exhaustive import Explorer
-from crescando.testing.membership_scope import order_of
-from crescando.testing.scope import Facts, Left
-from crescando.testing.turns import DOWN
+from crescando.testing.modelcheck.exhaustive import Explorer
+from crescando.testing.modelcheck.membership_scope import order_of
+from crescando.testing.modelcheck.scope import Facts, Left
+from crescando.testing.modelcheck.turns import DOWN
 from tests.simulation.membership_scopes import (
     CHANGES,
     PAIR,

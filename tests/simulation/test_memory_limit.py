@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.client.base import ReadOutcome, WriteOutcome
-from crescando.engine.match import BLOCK_ROWS
-from crescando.roles.memory import UNLIMITED, Memory
-from crescando.roles.super import Super
+from crescando.engine.scan.match.matcher import BLOCK_ROWS
+from crescando.protocol.requests import ReadOutcome, WriteOutcome
+from crescando.roles.storage.scheduler.backpressure import UNLIMITED, Memory
+from crescando.roles.supervisor.core import Super
 from crescando.spec import ClusterSpec
 from crescando.types import FULL_RING, ProcessId
 from tests.simulation.test_lost_outcomes import Story

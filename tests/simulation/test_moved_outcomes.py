@@ -8,15 +8,15 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.client.base import WriteOutcome
-from crescando.roles.healing import HealingPolicy
+from crescando.protocol.messages import Inquire
+from crescando.protocol.requests import WriteOutcome
 from crescando.roles.limits import StorageLimits
-from crescando.roles.messages import Inquire
-from crescando.roles.reporting import Reporter
+from crescando.roles.storage.reporting import Reporter
+from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband import Replace
 from crescando.spec import ClusterSpec
-from crescando.testing.elastic import ElasticCluster
-from crescando.testing.workload import counts_of
+from crescando.testing.checks.workload import counts_of
+from crescando.testing.simulation.elastic import ElasticCluster
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 from tests.simulation.test_lost_outcomes import LONG_S, Story

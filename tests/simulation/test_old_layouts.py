@@ -19,24 +19,24 @@ from typing import Any
 import msgspec
 import pytest
 
-from crescando.client.base import ReadOutcome, Request
 from crescando.consensus.multipaxos.timing import PaxosTiming
-from crescando.roles.basic import BasicReads
-from crescando.roles.lease import ServingLease
-from crescando.roles.messages import BasicRefused
-from crescando.roles.serving import Serving
-from crescando.roles.storage import Storage
+from crescando.protocol.messages import BasicRefused
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.client.reads.basic import BasicReads
+from crescando.roles.storage.core import Storage
+from crescando.roles.storage.lease import ServingLease
+from crescando.roles.storage.leased_reads import Serving
 from crescando.routing.ecast.messages import Lease, LeaseRequest
 from crescando.routing.rubberband.keyspace import Contract
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
 from crescando.spec import ClusterSpec
-from crescando.testing.checkers import Violations
-from crescando.testing.cluster import ClientScript, SimulatedCluster
-from crescando.testing.faults import Fault
-from crescando.testing.isolation import Asked, check_direct_reads
-from crescando.testing.judge import judge_order
-from crescando.testing.workload import GROUPS, KEYS
+from crescando.testing.checks.checkers import Violations
+from crescando.testing.checks.isolation import Asked, check_direct_reads
+from crescando.testing.checks.judge import judge_order
+from crescando.testing.checks.workload import GROUPS, KEYS
+from crescando.testing.harness.faults import Fault
+from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine

@@ -10,9 +10,9 @@ from collections import Counter
 
 import pytest
 
-from crescando.testing.order_faults import INJECTIONS
-from crescando.testing.order_run import draw_order_faults, run_order_seed
-from crescando.testing.transcript import describe_verdict
+from crescando.testing.harness.transcript import describe_verdict
+from crescando.testing.ordering.faults import INJECTIONS
+from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 
 pytestmark = pytest.mark.simulation
 
@@ -37,7 +37,7 @@ def test_every_seed_is_correct(first: int) -> None:
 def test_a_run_depends_on_nothing_but_its_seed() -> None:
     program = (
         "import logging; logging.disable(logging.WARNING)\n"
-        "from crescando.testing.order_run import run_order_seed\n"
+        "from crescando.testing.ordering.run import run_order_seed\n"
         "for seed in (3, 8, 21): v = run_order_seed(seed); print(v.trace_digest, sorted(v.counted.items()))"
     )
     printed = [

@@ -7,9 +7,9 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.testing.factories import Factories
-from crescando.testing.order_faults import ORDER_KINDS
-from crescando.testing.order_run import run_order_seed
+from crescando.testing.harness.factories import Factories
+from crescando.testing.ordering.faults import ORDER_KINDS
+from crescando.testing.ordering.run import run_order_seed
 from tests.simulation.plants import ORDER_PLANTS
 
 pytestmark = pytest.mark.simulation

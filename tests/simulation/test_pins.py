@@ -9,13 +9,13 @@ from typing import Any
 
 import pytest
 
-from crescando.engine.segment import Still
-from crescando.roles.cycles import Execution
-from crescando.roles.pinning import TakePin
-from crescando.roles.pins import Pins
-from crescando.testing.elastic_run import run_elastic_seed
-from crescando.testing.pins import PinningCluster, check_pins
-from crescando.testing.verdict import Verdict
+from crescando.engine.storage.segment import Still
+from crescando.roles.storage.bulk.pin_worker import TakePin
+from crescando.roles.storage.bulk.pins import Pins
+from crescando.roles.storage.cycles import Execution
+from crescando.testing.harness.verdict import Verdict
+from crescando.testing.simulation.elastic_run import run_elastic_seed
+from crescando.testing.simulation.pins import PinningCluster, check_pins
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine
 

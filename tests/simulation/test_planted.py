@@ -13,10 +13,10 @@ import pytest
 from crescando.consensus.multipaxos.messages import Promise
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.errors import CountUnknownError, LostError, RefusedError
-from crescando.roles.client import Client
-from crescando.roles.completion import Completion
-from crescando.roles.flight import InFlight
-from crescando.roles.serving import Serving
+from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.completion import Completion
+from crescando.roles.client.tracking.in_flight import InFlight
+from crescando.roles.storage.leased_reads import Serving
 from crescando.routing.ecast import record as record_module
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.fellows import Fellows
@@ -24,8 +24,8 @@ from crescando.routing.ecast.messages import Deliver, Inject, Resume, Stable, We
 from crescando.routing.ecast.mseq import MSeq
 from crescando.routing.ecast.router import Router
 from crescando.routing.ecast.stability import entry_of
-from crescando.testing.factories import Factories
-from crescando.testing.faults import KINDS
+from crescando.testing.harness.factories import Factories
+from crescando.testing.harness.faults import KINDS
 from crescando.types import FULL_RING
 from tests.simulation.runs import run
 

@@ -28,8 +28,8 @@ from dataclasses import dataclass
 
 import pytest
 
-from crescando.testing.groups import Groups, GroupsScenario
-from crescando.testing.judge import ConfigJudge
+from crescando.testing.ordering.groups import Groups, GroupsScenario
+from crescando.testing.checks.judge import ConfigJudge
 from crescando.types import MessageKind
 
 
@@ -87,7 +87,7 @@ def test_marked_from_some_seed_on(simulate_order):
     n = simulate_order(Counting())
     assert Counting.worlds == 6 + 2
 
-    from crescando.testing.order_run import run_order_seed
+    from crescando.testing.ordering.run import run_order_seed
     assert n == sum(run_order_seed(seed, scenario=Counting()).counted["appended"] for seed in (90, 91))
 """,
     )

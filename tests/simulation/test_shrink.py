@@ -7,11 +7,11 @@ from collections.abc import Callable, Sequence
 
 import pytest
 
-from crescando.testing.faults import Fault
-from crescando.testing.order_faults import ORDER_KINDS
-from crescando.testing.order_run import run_order_seed
-from crescando.testing.shrink import shrink
-from crescando.testing.verdict import Verdict
+from crescando.testing.harness.faults import Fault
+from crescando.testing.harness.shrink import shrink
+from crescando.testing.harness.verdict import Verdict
+from crescando.testing.ordering.faults import ORDER_KINDS
+from crescando.testing.ordering.run import run_order_seed
 from tests.simulation.planted_worlds import run_shy
 
 Predicate = Callable[[Sequence[Fault]], bool]

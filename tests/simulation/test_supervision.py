@@ -7,12 +7,12 @@ from functools import partial
 
 import pytest
 
-from crescando.roles.super import Super
+from crescando.roles.supervisor.core import Super
 from crescando.routing.rubberband import Rubberband
 from crescando.routing.rubberband.membership import Membership
 from crescando.spec import ClusterSpec
-from crescando.testing.cluster import SimulatedCluster
-from crescando.testing.judge import ConfigJudge, judge_order
+from crescando.testing.checks.judge import ConfigJudge, judge_order
+from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
 from tests.simulation.runs import small_engine
 

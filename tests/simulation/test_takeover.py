@@ -11,10 +11,10 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import ProcessCore
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.router import Router
-from crescando.testing.groups import Groups, GroupsScenario
-from crescando.testing.member import Member
-from crescando.testing.order import OrderSpec, OrderWorld
-from crescando.testing.scenario import Draft
+from crescando.testing.harness.scenario import Draft
+from crescando.testing.ordering.groups import Groups, GroupsScenario
+from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.world import OrderSpec, OrderWorld
 from crescando.types import FULL_RING, MessageKind, ProcessId
 
 SEED = 3

@@ -14,10 +14,10 @@ import pytest
 
 from crescando.testing import soak as soak_module
 from crescando.testing.__main__ import main
-from crescando.testing.order_faults import INJECTIONS
-from crescando.testing.order_run import draw_order_faults, run_order_seed
+from crescando.testing.ordering.faults import INJECTIONS
+from crescando.testing.ordering.run import draw_order_faults, run_order_seed
+from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.runs import WORLDS
-from crescando.testing.situations import SITUATIONS
 from crescando.testing.soak import SEEDS_A_TASK, Tally, shortfalls, soak, summary, tally_seeds
 from tests.simulation.planted_worlds import BREAKING, DYING, SHY, run_shy
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import random
 
-from crescando.testing.workload import SCHEMA, Model, Step, Workload
+from crescando.testing.checks.workload import SCHEMA, Model, Step, Workload
 
 
 def test_one_write_in_four_is_a_transaction() -> None:

@@ -23,7 +23,7 @@ if TYPE_CHECKING:
     from pyspark.sql import SparkSession
 
     from crescando import Store
-    from crescando.cluster import Cluster
+    from crescando.cluster.embedded import Cluster
 
 HERE = Path(__file__).parent
 

@@ -17,8 +17,8 @@ from pyspark.errors import PySparkException
 
 import crescando
 from crescando import Store, Table
-from crescando.client.tickets import LoadTicket
-from crescando.cluster import Cluster
+from crescando.client.bulk.tickets import LoadTicket
+from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, LoadGoneError
 from crescando.routing.rubberband.loads import Load
 from crescando.spark import load

@@ -9,7 +9,7 @@ import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando import Store, TableSchema
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import TypeMismatchError, UnknownColumnError
 from crescando.schema import ColumnDef, DataType
 from crescando.spark import lookup

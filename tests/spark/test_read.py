@@ -16,7 +16,7 @@ from pyspark.errors import AnalysisException, PySparkException
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando import Store, col
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import PredicateError, UnknownTableError
 from crescando.spark import extract
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows, keyed

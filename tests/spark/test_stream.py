@@ -9,7 +9,7 @@ import pytest
 from pyspark.errors import StreamingQueryException
 
 from crescando import Store, Table
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:

@@ -13,7 +13,7 @@ from pyspark.errors import AnalysisException, PySparkException
 
 from crescando import Store, Table, col
 from crescando.certificates import Authority
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.errors import (
     CrescandoError,
     LoadConflictError,

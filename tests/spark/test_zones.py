@@ -15,7 +15,7 @@ import pytest
 from pyspark.sql import functions as F  # noqa: N812
 
 from crescando import Store
-from crescando.cluster import Cluster
+from crescando.cluster.embedded import Cluster
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spark import extract, load
 from tests.spark.tables import fresh

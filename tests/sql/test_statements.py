@@ -10,8 +10,8 @@ import pytest
 
 import crescando
 from crescando import agg, col, lit
-from crescando.client import bind, template
-from crescando.client.constant import AssumedUtc
+from crescando.client.binder import bind, template
+from crescando.client.data.constant import AssumedUtc
 from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 
 LOCAL = [dt.datetime.fromisoformat(each) for each in ("2024-01-31 10:00", "2024-06-02")]

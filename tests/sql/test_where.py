@@ -9,11 +9,11 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from crescando.client import functions as f
-from crescando.client.expression import Expr, col, lit, param
+from crescando.client.expressions import functions as f
+from crescando.client.expressions.expression import Expr, col, lit, param
+from crescando.client.expressions.lexer import LENGTH_MAX, NESTING_MAX
+from crescando.client.expressions.parser import parse_assignments, parse_expression, parse_output, parse_where
 from crescando.errors import CrescandoError, PredicateError
-from crescando.sql.lexer import LENGTH_MAX, NESTING_MAX
-from crescando.sql.where import parse_assignments, parse_expression, parse_output, parse_where
 
 a, b, c = col("a"), col("b"), col("c")
 

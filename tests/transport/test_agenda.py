@@ -7,7 +7,7 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.loop import TURNS_S, Agenda
+from crescando.runtime.loop import TURNS_S, Agenda
 
 
 def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, Agenda, list[str]], None]) -> list[str]:

@@ -21,9 +21,9 @@ from hypothesis import strategies as st
 
 pytest.importorskip("cryptography")
 
-from crescando import wire
 from crescando.errors import RemoteProtocolError
-from crescando.permits import PERMITS
+from crescando.protocol import codec as wire
+from crescando.protocol.authorization import PERMITS
 from crescando.transport import connection as connections
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.framing import Body, FrameKind, Framer, header

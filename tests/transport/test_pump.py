@@ -10,7 +10,7 @@ import pytest
 
 from crescando.errors import InvariantError, RemoteProtocolError
 from crescando.process import Output
-from crescando.pump import Pump
+from crescando.runtime.pump import Pump
 from crescando.transport.inprocess import InProcessHub
 from crescando.types import ProcessId
 from tests.transport.witness import A, Agenda, B, Witness, World

@@ -11,11 +11,12 @@ import pytest
 
 pytest.importorskip("cryptography")
 
-from crescando import rights, wire
 from crescando.errors import CredentialsError
-from crescando.permits import PERMITS
-from crescando.roles.description import ChangeRouters
-from crescando.roles.messages import Retire
+from crescando.protocol import codec as wire
+from crescando.protocol import rights
+from crescando.protocol.authorization import PERMITS
+from crescando.protocol.discovery import ChangeRouters
+from crescando.protocol.messages import Retire
 from crescando.routing.base import Refusal
 from crescando.routing.ecast.messages import Route
 from crescando.routing.rubberband.keyspace import Expand

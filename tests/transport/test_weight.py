@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from crescando import wire
+from crescando.protocol import codec as wire
 from crescando.transport.base import MESSAGE_BYTES, weight_of
 from tests.transport.test_wire import MESSAGES
 

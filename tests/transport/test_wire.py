@@ -14,14 +14,10 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crescando import wire
-from crescando.client import pinned
-from crescando.client.base import Explanation
 from crescando.consensus.base import NO_BALLOT, Ballot
 from crescando.consensus.membership import Change, Memberships
 from crescando.consensus.multipaxos import messages as paxos
 from crescando.consensus.quorum import Membership
-from crescando.engine.aggregate import States
 from crescando.engine.base import (
     AccessPath,
     Explained,
@@ -31,14 +27,18 @@ from crescando.engine.base import (
     Results,
     Rows,
 )
-from crescando.engine.statement import Column
-from crescando.engine.written import Count, Rejection, Written
+from crescando.engine.expressions.aggregate import States
+from crescando.engine.statement.shape import Column
+from crescando.engine.write_results import Count, Rejection, Written
 from crescando.errors import RemoteProtocolError
-from crescando.permits import PERMITS, ROLES, SENDERS
-from crescando.roles import copy_messages as copying
-from crescando.roles import description
-from crescando.roles import load_messages as loading
-from crescando.roles import messages as direct
+from crescando.protocol import codec as wire
+from crescando.protocol import discovery as description
+from crescando.protocol import loads as loading
+from crescando.protocol import messages as direct
+from crescando.protocol import migration as copying
+from crescando.protocol import pins as pinned
+from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.protocol.requests import Explanation
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
 from crescando.routing.ecast.snapshot import take_snapshot

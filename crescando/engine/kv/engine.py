@@ -9,8 +9,6 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine.aggregate import accumulator_of
-from crescando.engine.arcs import check_held, checked_arcs
 from crescando.engine.base import (
     AccessPath,
     Cancelled,
@@ -22,21 +20,23 @@ from crescando.engine.base import (
     Results,
     Rows,
 )
-from crescando.engine.constants import as_value
 from crescando.engine.digest import digest_columns
+from crescando.engine.expressions.aggregate import accumulator_of
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
 from crescando.engine.kv.operators import canonical
 from crescando.engine.kv.pieces import VALUE_BYTES, KvImage, take_in
 from crescando.engine.kv.pinned import KvPin
 from crescando.engine.kv.table import KvTable, ReadError
-from crescando.engine.loads import LoadStep
-from crescando.engine.operations import Entry, last_position, singles
 from crescando.engine.plan import Plan, make_plan
-from crescando.engine.statement import Column, Kind, Operation, Shape
+from crescando.engine.statement.arcs import check_held, checked_arcs
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.operations import Entry, last_position, singles
+from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.engine.transactions import Transactions, units
 from crescando.engine.validate import StaleShape, validate_parameters
-from crescando.engine.values import to_column
-from crescando.engine.written import Count, Written, join_written
+from crescando.engine.write_results import Count, Written, join_written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, ProcessId, Scope

@@ -1,7 +1,7 @@
 """Loads of the key-value engine: staged rows in dictionaries, shown one by one.
 
 Rules of the file: the steps do exactly what their contract says, row after row; see
-`crescando.engine.loads`.
+`crescando.engine.statement.load_steps`.
 """
 
 from __future__ import annotations
@@ -15,11 +15,13 @@ import msgspec
 import numpy as np
 
 from crescando.engine.base import Failed, Piece
-from crescando.engine.constants import as_value
 from crescando.engine.digest import digest_columns
-from crescando.engine.functions import Cause
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.table import Key, KvTable, Row, identity, lies_in, rank
-from crescando.engine.loads import (
+from crescando.engine.load_state import Records, Refused, Rejected, check_stage, part_of, place, tell
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.load_steps import (
     Abort,
     Begin,
     Commit,
@@ -33,12 +35,10 @@ from crescando.engine.loads import (
     Seal,
     Stage,
 )
-from crescando.engine.partition import ring_positions
-from crescando.engine.records import Records, Refused, Rejected, check_stage, part_of, place, tell
-from crescando.engine.statement import Column
+from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.shape import Column
 from crescando.engine.validate import validate_staged
-from crescando.engine.values import to_column
-from crescando.engine.written import Rejection, Written
+from crescando.engine.write_results import Rejection, Written
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope

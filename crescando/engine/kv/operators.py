@@ -20,11 +20,11 @@ from typing import Any
 
 import numpy as np
 
-from crescando.engine import strings
-from crescando.engine.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
-from crescando.engine.power import power
-from crescando.engine.statement import Apply
-from crescando.engine.texts import format_value, parse_text
+from crescando.engine.expressions import string_functions as strings
+from crescando.engine.expressions.power import power
+from crescando.engine.expressions.strings import format_value, parse_text
+from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
+from crescando.engine.statement.shape import Apply
 from crescando.schema import DataType
 
 Rule = Callable[..., Any]

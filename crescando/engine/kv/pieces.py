@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.base import Piece
-from crescando.engine.constants import as_value
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
 from crescando.engine.kv.table import KvTable, Row
 from crescando.engine.validate import validate_piece
-from crescando.engine.values import to_column
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import Scope

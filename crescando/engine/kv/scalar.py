@@ -13,9 +13,9 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from crescando.engine.functions import Cause
 from crescando.engine.kv.operators import Rule, canonical, number, rule_of, widen
-from crescando.engine.statement import Apply, ColumnRef, Parameter, Term
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
 Compiled = Callable[[Sequence[Any]], Any]

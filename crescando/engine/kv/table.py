@@ -13,18 +13,18 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from crescando.engine.constants import as_value
-from crescando.engine.functions import TEMPORAL, Cause
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.operators import canonical, in_calendar, is_nan, number, to_number
 from crescando.engine.kv.scalar import Compiled, compile_term, smallest_cause
-from crescando.engine.partition import ring_positions
 from crescando.engine.plan import Plan
-from crescando.engine.ranges import key_constant, number_of
 from crescando.engine.returning import RETURNED_MAX
-from crescando.engine.statement import Column, Kind, Operation, Parameter, Returned, Shape
+from crescando.engine.statement.functions import TEMPORAL, Cause
+from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.ranges import key_constant, number_of
+from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape
 from crescando.engine.transactions import STEP_ROWS
-from crescando.engine.values import to_column
-from crescando.engine.written import Count, Rejection
+from crescando.engine.write_results import Count, Rejection
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import KeyRange, Scope

@@ -223,7 +223,7 @@ class ExpireLoad(msgspec.Struct, frozen=True, array_like=True, tag="expire_load"
 class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
     """Pin tables as they are at this place: every storage process keeps its rows of them for a while.
 
-    It changes nothing. It is known to whoever reads by its own id; see `client.pinned`.
+    It changes nothing. It is known to whoever reads by its own id; see `protocol.pins`.
 
     Attributes
     ----------

@@ -7,7 +7,7 @@ from collections.abc import Callable
 from typing import Any
 
 from crescando.process import ProcessCore
-from crescando.pump import Pump
+from crescando.runtime.pump import Pump
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.transport.base import Channel, Endpoint, Transport
 from crescando.transport.simulated import Event, SimulatedNetwork, VirtualTime

@@ -16,9 +16,9 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from crescando.roles.healing import HealingPolicy
 from crescando.roles.limits import StorageLimits
-from crescando.roles.super import SuperTiming
+from crescando.roles.supervisor.core import SuperTiming
+from crescando.roles.supervisor.repair import HealingPolicy
 from tests.nodes.torture.loop import Seen, run_loop
 from tests.nodes.torture.plan import FAULTS
 

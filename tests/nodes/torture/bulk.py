@@ -16,11 +16,11 @@ from typing import Literal
 
 import crescando
 from crescando.client.store import Session
+from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError, LoadConflictError, LoadGoneError, LoadLostError
-from crescando.remote import RemoteCluster
 from crescando.schema import ColumnDef, DataType, TableSchema
-from crescando.testing.workload import SCHEMA as ACCOUNTS
-from crescando.testing.workload import Row
+from crescando.testing.checks.workload import SCHEMA as ACCOUNTS
+from crescando.testing.checks.workload import Row
 
 SCHEMA = TableSchema(
     "loaded",

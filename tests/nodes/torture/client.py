@@ -18,13 +18,13 @@ from typing import Any
 import msgspec
 
 import crescando
-from crescando.backend import LoopBackend
-from crescando.client.base import Isolation, ReadOutcome, WriteOutcome
-from crescando.client.pending import Pending
-from crescando.engine.statement import Kind
+from crescando.client.futures.pending import Pending
+from crescando.cluster.remote import RemoteCluster
+from crescando.composition.backend import LoopBackend
+from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, CrescandoError
-from crescando.remote import RemoteCluster
-from crescando.testing.workload import SCHEMA, Workload
+from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
+from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING
 from tests.nodes.torture.bulk import CLIENTS, Bulk
 from tests.nodes.torture.history import Asked, History

@@ -6,8 +6,8 @@ import pickle
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from crescando.client.base import Isolation, ReadOutcome, WriteOutcome
-from crescando.testing.workload import Step
+from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
+from crescando.testing.checks.workload import Step
 from crescando.types import ProcessId
 from tests.nodes.torture.bulk import Extracted, Loaded
 

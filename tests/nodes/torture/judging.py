@@ -13,14 +13,14 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import get_args
 
-from crescando.assembly import Assembly
-from crescando.client.base import ReadOutcome, WriteOutcome
-from crescando.engine.partition import position_of
+from crescando.composition.assembly import Assembly
+from crescando.engine.statement.partition import position_of
 from crescando.errors import OperationError
+from crescando.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.routing.ecast.messages import Batch
 from crescando.schema import TableSchema
 from crescando.spec import ClusterSpec
-from crescando.testing.checkers import (
+from crescando.testing.checks.checkers import (
     Violations,
     check_agreement,
     check_outcomes,
@@ -28,12 +28,12 @@ from crescando.testing.checkers import (
     check_verdict_of,
     interpret,
 )
-from crescando.testing.held import rows_in
-from crescando.testing.isolation import Asked as Known
-from crescando.testing.isolation import Told, check_direct_reads
-from crescando.testing.judge import ConfigJudge, Judgement, judge_order
-from crescando.testing.trace import Trace
-from crescando.testing.workload import Model, Workload
+from crescando.testing.checks.held import rows_in
+from crescando.testing.checks.isolation import Asked as Known
+from crescando.testing.checks.isolation import Told, check_direct_reads
+from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
+from crescando.testing.checks.trace import Trace
+from crescando.testing.checks.workload import Model, Workload
 from crescando.types import KeyRange, ProcessId
 from tests.nodes.torture.bulk import Extracted, Fate, Loaded, Shown, rows_of
 from tests.nodes.torture.history import Asked, History

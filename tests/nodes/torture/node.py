@@ -16,16 +16,16 @@ from pathlib import Path
 from typing import Any
 
 import crescando.nodes.node
-from crescando import wire
-from crescando.assembly import Assembly
+from crescando.composition.assembly import Assembly
 from crescando.consensus.base import BroadcastOutput
 from crescando.consensus.multipaxos.messages import Decided
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.quorum import Membership
 from crescando.nodes.__main__ import main
+from crescando.protocol import codec as wire
 from crescando.routing.ecast.messages import Batch
 from crescando.spec import ClusterSpec
-from crescando.testing.trace import RecordedBroadcast, Trace
+from crescando.testing.checks.trace import RecordedBroadcast, Trace
 from crescando.types import ProcessId
 
 FOLDER = "CRESCANDO_TORTURE_LEARNED"

@@ -18,13 +18,13 @@ from pathlib import Path
 import crescando
 from crescando.certificates import Authority
 from crescando.client.store import Store
-from crescando.clusterfile import ClusterFile, read_cluster_file
+from crescando.cluster.remote import RemoteCluster
 from crescando.errors import CrescandoError
-from crescando.nodes.runs import Running, end_running, find_running, is_alive
-from crescando.remote import RemoteCluster
-from crescando.roles.description import Hosts
+from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
+from crescando.nodes.run_directory import Running, end_running, find_running, is_alive
+from crescando.protocol.discovery import Hosts
 from crescando.routing.rubberband.config import Rubberband
-from crescando.testing.workload import SCHEMA, Workload
+from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until
 from tests.nodes.torture import bulk

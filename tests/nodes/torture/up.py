@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import sys
 
-from crescando.clusterfile import read_cluster_file
+from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.launcher import Launcher
 from tests.nodes.clusters import PATIENCE_S
 

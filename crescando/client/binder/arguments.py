@@ -1,0 +1,356 @@
+"""What users may write where an expression is meant: names, text and constants.
+
+A string that equals one of the column `names` means that column; any other is SQL
+(`crescando.sql` is imported only if it is more than a name). In a SET mapping a
+string is a constant. ``?`` are numbered through a statement as it would be
+written in SQL: columns, then SET, then WHERE.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
+from typing import Any
+
+import numpy as np
+
+from crescando.client.binder.template import AggregateCall, Params, ReturnedColumn, Template
+from crescando.client.data.constant import INT64_MAX
+from crescando.client.expressions.expression import (
+    Aliased,
+    ColumnName,
+    Expr,
+    Identifier,
+    Operand,
+    Ordering,
+    lit,
+    resolve,
+)
+from crescando.client.expressions.parameters import placeholders
+from crescando.engine.statement.shape import Kind
+from crescando.errors import PredicateError
+from crescando.schema import TableSchema
+
+ExpressionLike = Expr | str
+"""An expression, a column name, or text."""
+
+Where = Expr | str | None
+"""A predicate; None is every row."""
+
+Columns = Sequence[ExpressionLike] | ExpressionLike | None
+"""Output columns; None is every column of the table."""
+
+SetList = Mapping[str, Operand] | str
+"""Assignments: column to expression or constant, or the text of a SET list."""
+
+Returning = Sequence[str] | str | None
+"""Columns that a write returns, such as ``"id"``, ``"old.price"``, ``"new.price"``; ``"*"`` is all."""
+
+OrderBy = Sequence[ExpressionLike | Ordering | int] | ExpressionLike | Ordering | int | None
+
+Names = Sequence[str]
+
+_DELIMITERS = re.compile(r"""'[^']*'|"[^"]*"|[(),]""")
+_DIRECTION = re.compile(r"(?<=\S)(?:\s++(asc|desc))?(?:\s++nulls\s++(first|last))?\Z", re.IGNORECASE)
+
+
+def expr(text: str, params: Params = ()) -> Expr:
+    """Give the expression that a text stands for: ``expr("dep_delay + ?", (5,))``.
+
+    Raises
+    ------
+    PredicateError
+        With text and position, if it is malformed, or parameters are missing.
+    """
+    from crescando.client.expressions.parser import parse_expression
+
+    return parse_expression(text, params)
+
+
+def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names = ()) -> Expr:
+    """Give what a column name, text or expression stands for.
+
+    Raises
+    ------
+    PredicateError
+        If it is malformed text, or something else.
+    """
+    if isinstance(value, Expr):
+        return value
+    if not isinstance(value, str):
+        raise PredicateError(f"a column name, text or expression is needed, not {value!r}")
+    if value in names:
+        return ColumnName(value)
+    if value.isidentifier():
+        return Identifier(value)
+    from crescando.client.expressions.parser import parse_where
+
+    return parse_where(value, first_positional)
+
+
+def read_template(columns: Columns, where: Where, names: Names = ()) -> Template:
+    """Give the template of a SELECT."""
+    outputs = _outputs(columns, names)
+    if columns is not None and not outputs:
+        raise PredicateError("a read has at least one column; pass None for all")
+    return Template(Kind.READ, predicate_of(where, _n_positional(outputs), names), outputs)
+
+
+def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Template:
+    """Give the template of a SELECT DISTINCT: grouping by every output column."""
+    template = read_template(columns, where, schema.column_names)
+    outputs = template.outputs or tuple((name, ColumnName(name)) for name in schema.column_names)
+    return Template(Kind.READ, template.where, group_by=outputs)
+
+
+def aggregate_template(
+    where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None, names: Names = ()
+) -> Template:
+    """Give the template of a SELECT of aggregates."""
+    keys = _outputs(group_by, names)
+    if not aggregates and not keys:
+        raise PredicateError("name at least one aggregate, such as n=agg.count()")
+    for name, aggregate in aggregates.items():
+        if not isinstance(aggregate, AggregateCall):
+            raise PredicateError(f"{name} is not an aggregate; write {name}=agg.sum(...), for example")
+    _refuse_twice([*(name for name, _ in keys), *aggregates], "output column")
+    where = predicate_of(where, _n_positional(keys), names)
+    calls = tuple((name, _aggregate(call, names)) for name, call in aggregates.items())
+    return Template(Kind.READ, where, aggregates=calls, group_by=keys)
+
+
+def update_template(
+    where: Where, assignments: SetList, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()
+) -> Template:
+    """Give the template of an UPDATE."""
+    if isinstance(assignments, str):
+        from crescando.client.expressions.parser import parse_assignments
+
+        listed = parse_assignments(assignments, names)
+    elif isinstance(assignments, Mapping):
+        listed = tuple((name, lit(value)) for name, value in assignments.items())
+    else:
+        raise PredicateError(f"set is a dict of columns and values, or text, not {assignments!r}")
+    if not listed:
+        raise PredicateError("an update assigns at least one column")
+    _refuse_twice([name for name, _ in listed], "assigned column")
+    where = predicate_of(where, _n_positional(listed), names)
+    return Template(Kind.UPDATE, where, assignments=listed, returning=returning)
+
+
+def delete_template(where: Where, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()) -> Template:
+    """Give the template of a DELETE."""
+    return Template(Kind.DELETE, predicate_of(where, 0, names), returning=returning)
+
+
+def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) -> tuple[ReturnedColumn, ...]:
+    """Give what a write returns: names of columns, with ``old.`` or ``new.`` before them or plain.
+
+    A plain name is the row's last image: after the write, or before a delete.
+
+    Raises
+    ------
+    UnknownColumnError
+        With the nearest name.
+    """
+    if returning is None:
+        return ()
+    names = schema.column_names
+    found: list[ReturnedColumn] = []
+    for item in _items(returning, names):
+        if not isinstance(item, str):
+            raise PredicateError(f"returning takes names of columns, such as 'old.price', not {item!r}")
+        prefix = item[:4].lower()
+        if item in names or prefix not in ("old.", "new."):
+            prefix = ""
+        name = item[len(prefix) :]
+        if name in names:
+            columns: Names = [name]
+        elif name == "*":
+            columns = names
+        elif name.startswith('"') and name.endswith('"'):
+            columns = [name[1:-1].replace('""', '"')]
+        else:
+            columns = [resolve(Identifier(name), names)]
+        is_before = prefix == "old." if prefix else is_delete
+        found += (ReturnedColumn(prefix + each, schema.column(each).name, is_before) for each in columns)
+    if not found:
+        raise PredicateError("returning names at least one column; pass None for none")
+    _refuse_twice([each.name for each in found], "returned column")
+    return tuple(found)
+
+
+def predicate_of(where: Where, first_positional: int = 0, names: Names = ()) -> Expr | None:
+    """Give a WHERE as an expression; None for every row.
+
+    Raises
+    ------
+    PredicateError
+        If it is malformed text, or something else.
+    """
+    if where is None:
+        return None
+    if isinstance(where, bool):
+        raise PredicateError(
+            f"the predicate is {where}, not an expression: was a comparison evaluated by Python, "
+            "for example by 'and', 'in' or a column's name instead of col(name)?"
+        )
+    if isinstance(where, str) and where.lower() in ("true", "false") and where not in names:
+        return lit(where.lower() == "true")
+    return expression_of(where, first_positional, names)
+
+
+def having_of(having: Where, names: Names) -> Expr | None:
+    """Give a HAVING as an expression over output columns; None keeps every group."""
+    found = predicate_of(having, 0, names)
+    if found is not None and placeholders([found]):
+        raise PredicateError("having takes no parameters; write the constants into it")
+    return found
+
+
+def orderings_of(order_by: OrderBy, outputs: Names, columns: Names = ()) -> tuple[Ordering, ...]:
+    """Return ORDER BY items, with ordinals and names resolved against `outputs`, then table `columns`."""
+    if order_by is None:
+        return ()
+    names = (*outputs, *columns)
+    orderings = tuple(_ordering(item, outputs, names) for item in _items(order_by, names))
+    if placeholders(ordering.term for ordering in orderings):
+        raise PredicateError("order_by takes no parameters")
+    return orderings
+
+
+def with_sort_keys(
+    template: Template, orderings: Sequence[Ordering], schema: TableSchema
+) -> tuple[Template, tuple[tuple[int, bool], ...]]:
+    """Add sort keys to a read as its last output columns, the primary key as the last of them.
+
+    Columns that are output anyway are not added.
+
+    Returns
+    -------
+    Template
+    tuple of (int, bool)
+        For each sort key its output column, and whether it is descending.
+    """
+    outputs = list(template.outputs or ((name, ColumnName(name)) for name in schema.column_names))
+    terms = dict(outputs)
+    places = {term.name: place for place, (_, term) in enumerate(outputs) if isinstance(term, ColumnName)}
+    order: list[tuple[int, bool]] = []
+
+    def add(name: str, term: Expr, is_descending: bool) -> None:
+        place = places.get(term.name) if isinstance(term, ColumnName) else None
+        if place is None:
+            place = len(outputs)
+            while name in terms:
+                name += "_"
+            outputs.append((name, term))
+        order.append((place, is_descending))
+
+    for ordering in orderings:
+        term = ordering.term
+        # A name that stands for an output column means that column, as in SQL.
+        if isinstance(term, ColumnName):
+            term = terms.get(term.name, term)
+        for key, is_descending in ordering.sort_keys(term):
+            add(f"order by {len(order)}", key, is_descending)
+    for name in schema.primary_key:
+        add(f"key {name}", ColumnName(name), False)
+    return replace(template, outputs=tuple(outputs)), tuple(order)
+
+
+def limit_of(limit: int | None, offset: int) -> Expr | None:
+    """Give how many rows storages are asked for: those that are left out count too.
+
+    Raises
+    ------
+    PredicateError
+        If one of them is no number of rows.
+    """
+    for name, number in (("limit", limit), ("offset", offset)):
+        if number is not None and (
+            isinstance(number, bool) or not isinstance(number, int | np.integer) or number < 0
+        ):
+            raise PredicateError(f"{name} is a number of rows, not {number!r}")
+    return None if limit is None else lit(min(int(limit) + int(offset), INT64_MAX))
+
+
+def _items(argument: Any, names: Names) -> Iterator[Any]:
+    """Yield the items of a list argument, splitting strings at commas outside quotes and parentheses."""
+    for item in [argument] if isinstance(argument, (Expr, str, Ordering, int)) else argument:
+        if not isinstance(item, str) or "," not in item or item in names:
+            yield item
+            continue
+        depth = start = 0
+        for found in _DELIMITERS.finditer(item):
+            depth += (found[0] == "(") - (found[0] == ")")
+            if found[0] == "," and depth == 0:
+                if not item[start : found.start()].strip() or not item[found.end() :].strip():
+                    raise PredicateError("the list has an extra comma", item, found.start())
+                yield item[start : found.start()].strip()
+                start = found.end()
+        yield item[start:].strip() if start else item
+
+
+def _outputs(columns: Columns, names: Names) -> tuple[tuple[str, Expr], ...]:
+    outputs: list[tuple[str, Expr]] = []
+    for column in () if columns is None else _items(columns, names):
+        if isinstance(column, str) and column in names:
+            outputs.append((column, ColumnName(column)))
+        elif isinstance(column, str) and column.strip() == "*":
+            outputs += ((name, ColumnName(name)) for name in names)
+        else:
+            outputs.append(_output(column, _n_positional(outputs), names))
+    _refuse_twice([name for name, _ in outputs], "output column")
+    return tuple(outputs)
+
+
+def _ordering(item: ExpressionLike | Ordering | int, outputs: Names, names: Names) -> Ordering:
+    if isinstance(item, Ordering):
+        return item
+    direction = nulls = ""
+    if isinstance(item, str) and item not in names:
+        item = item.strip()
+        if found := _DIRECTION.search(item):
+            item = item[: found.start()]
+            direction, nulls = (word.lower() for word in found.groups(""))
+        if item not in names and re.fullmatch(r"-?[0-9]{1,100}", item):
+            item = int(item)
+    if isinstance(item, int):
+        if isinstance(item, bool) or not 1 <= item <= len(outputs):
+            raise PredicateError(f"ORDER BY position {item} is not an output column; use 1 to {len(outputs)}")
+        item = outputs[item - 1]
+    term = expression_of(item, 0, names)
+    if isinstance(term, Identifier) and term.name not in names:
+        term = Identifier(resolve(term, outputs))
+    return Ordering(term, direction == "desc", nulls == "first" if nulls else None)
+
+
+def _output(column: ExpressionLike, first_positional: int, names: Names) -> tuple[str, Expr]:
+    if isinstance(column, str) and not column.isidentifier():
+        from crescando.client.expressions.parser import parse_output
+
+        name, term = parse_output(column, first_positional)
+        is_bare = name == column and not column.lstrip().startswith(("(", "+"))
+        return resolve(term, names) if is_bare and isinstance(term, ColumnName) else name, term
+    term = expression_of(column)
+    if isinstance(term, Aliased):
+        return term.name, term.term
+    return resolve(term, names) if isinstance(term, ColumnName) else repr(term), term
+
+
+def _aggregate(call: AggregateCall, names: Names) -> AggregateCall:
+    if call.source is None or call.source in names:
+        return call
+    is_star = call.function == "count" and call.source == "*"
+    return AggregateCall(call.function, None if is_star else expression_of(call.source, 0, names))
+
+
+def _n_positional(named: Sequence[tuple[str, Expr]]) -> int:
+    return sum(isinstance(key, int) for key in placeholders(term for _, term in named))
+
+
+def _refuse_twice(names: Sequence[str], what: str) -> None:
+    for name in names:
+        if names.count(name) > 1:
+            raise PredicateError(f"the {what} {name!r} is named twice")

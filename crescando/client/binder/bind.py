@@ -1,0 +1,659 @@
+"""Binding: from a user's expression and a table's schema to a typed term.
+
+Rules of the file: names become catalog ids, every constant becomes a parameter
+(so that all statements of one form share a shape), and a constant takes its
+type once, from what stands beside it, by the same rule for every operator.
+What does not fit is an error here, before anything is sent, never an empty
+answer later. A comparison with an integer beyond int64 has one truth value for
+all rows but NULL; it becomes ``x = x`` or ``x <> x``, which say exactly that. So
+does one with a Decimal of more than 18 digits, unless a shorter one says the same.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager
+from dataclasses import dataclass
+from decimal import Decimal
+from fractions import Fraction
+from functools import partial
+from typing import Any
+
+from crescando.client.data.constant import (
+    INT64_MAX,
+    INT64_MIN,
+    Constant,
+    Numeral,
+    adapt,
+    conversion_hint,
+    describe,
+    scale_of,
+    units_of,
+)
+from crescando.client.expressions.exact import SCALE_MAX, cast_operand, compared, operand, ratio_part
+from crescando.client.expressions.expression import (
+    INTERVAL,
+    Aliased,
+    Call,
+    ColumnName,
+    Expr,
+    Identifier,
+    Literal,
+    Membership,
+    Placeholder,
+    resolve,
+)
+from crescando.client.expressions.interval import DAY_US, UNITS, parts_of, steps_of
+from crescando.client.expressions.parameters import (
+    NOW,
+    UNBOUND,
+    Convert,
+    Slot,
+    Unbound,
+    Value,
+    current_time,
+    exact_float,
+    fit_column,
+    gather,
+    literal_type,
+    settle,
+    settle_list,
+)
+from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.statement.functions import (
+    OPERATORS,
+    TEMPORAL,
+    common_type,
+    is_assignable,
+    is_comparable,
+    result_type,
+)
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.errors import PredicateError, StatementError, TypeMismatchError
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
+
+_MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
+_LOGIC = frozenset({"and", "or", "not", "is_true", "is_false", "is_unknown"})
+_ARITHMETIC = frozenset({"+", "-", "*", "div", "truediv", "floordiv", "%", "neg", "abs", "floor", "ceil"})
+_CHOICES = frozenset({"coalesce", "greatest", "least"})
+_EXACT = _CHOICES | {"case", "+", "-", "*", "%", "neg", "abs", "round", "trunc"}
+"""Operators whose result is a decimal if their operands are."""
+
+_CLOCK = frozenset({"current_date", "current_timestamp"})
+
+_WANTED: dict[str, tuple[DataType, ...]] = {
+    "concat": (DataType.STRING, DataType.STRING),
+    "lower": (DataType.STRING,),
+    "upper": (DataType.STRING,),
+    "length": (DataType.STRING,),
+    "substr": (DataType.STRING, DataType.INT64, DataType.INT64),
+    "round": (DataType.FLOAT64, DataType.INT64),
+    "date_add": (DataType.DATE, DataType.INT64),
+    "date_diff": (DataType.DATE, DataType.DATE),
+}
+"""The type that an untyped constant (NULL, a date as text) takes in a function's argument."""
+
+
+@dataclass(frozen=True, slots=True)
+class _Loose:
+    """A constant whose type is not settled yet."""
+
+    value: Constant | Unbound
+    source: Literal | Placeholder
+    convert: Convert | None = None
+
+    def converted(self, convert: Convert) -> _Loose:
+        """Apply a conversion to this value and to every later value of its parameter."""
+        first = self.convert
+        value = self.value if isinstance(self.value, Unbound) else convert(self.value)
+        return _Loose(value, self.source, convert if first is None else lambda each: convert(first(each)))
+
+
+class Binder:
+    """Binds the expressions of one statement; collects their parameters as slots.
+
+    Parameters
+    ----------
+    schema : TableSchema
+        With catalog ids.
+    values : mapping
+        What each placeholder is bound to; a missing one is `UNBOUND`.
+    """
+
+    def __init__(self, schema: TableSchema, values: Mapping[int | str, Value]) -> None:
+        self._schema = schema
+        self._values = values
+        self._names = schema.column_names
+        self._now: dt.datetime | None = None
+        self._scale: int | None = None
+        """In a decimal context, the largest scale at which floats are read as decimals."""
+        self.slots: list[Slot] = []
+        self.is_general = True
+        """Whether the terms serve other values of the same types too."""
+        self.has_guessed = False
+        """Whether an unbound placeholder took a type for want of a better one."""
+
+    def predicate(self, expression: Expr) -> Term:
+        """Bind a WHERE expression.
+
+        Raises
+        ------
+        StatementError
+            Its subclass says what is wrong; the text names the fix.
+        """
+        term = self._typed(expression, DataType.BOOL)
+        if term.type is not DataType.BOOL:
+            raise TypeMismatchError(
+                f"a predicate is needed, but {expression!r} is {term.type.value}; compare it with something"
+            )
+        return term
+
+    def projection(self, expression: Expr) -> Term:
+        """Bind an output column or an aggregate's argument."""
+        return self._typed(expression, None)
+
+    def limit(self, expression: Expr) -> Parameter:
+        """Bind a number of rows."""
+        term = self._typed(expression, DataType.INT64)
+        assert isinstance(term, Parameter)
+        return term
+
+    def assignment(self, column: ColumnDef, expression: Expr) -> Term:
+        """Bind the right side of ``SET column = …``."""
+        kind = column.type
+        with self._context(expression, kind):
+            bound = self._bind(expression)
+        if isinstance(bound, _Loose):
+            return self._store(
+                bound.converted(partial(compared, kind)) if kind is DataType.BOOL else bound, column
+            )
+        if is_assignable(kind, bound.type):
+            return bound
+        if kind.is_exact and self._is_rounded(bound, kind.scale):
+            return _cast(bound, literal_type(kind))
+        if kind.is_timestamp and (bound.type is DataType.DATE or self._is_from_clock(bound)):
+            return _cast(bound, kind)
+        rounded = f"round(..., {kind.scale}) or " if kind.is_exact and bound.type.is_number else ""
+        raise TypeMismatchError(
+            f"column {column.name!r} is {kind.value} and cannot take {expression!r}, "
+            f"which is {bound.type.value}; use {rounded}.cast({kind.value!r}) if that is meant"
+        )
+
+    def _is_rounded(self, term: Term, scale: int) -> bool:
+        """Check that a term's values have at most `scale` fractional digits, whatever its type."""
+        if term.type.is_exact and term.type.scale <= scale:
+            return True
+        if not isinstance(term, Apply):
+            return False
+        op, args = term.op, term.args
+        if op in ("round", "trunc", "floor", "ceil") and len(args) == 1:
+            return True
+        if op in ("round", "trunc") and isinstance(args[1], Parameter):
+            digits = self.slots[args[1].index]
+            self.is_general &= digits.is_fixed
+            return digits.stored is None or digits.stored <= scale
+        if op == "case":
+            args = (*args[1::2], args[-1])
+        elif op not in _CHOICES and op not in ("+", "-", "neg", "abs"):
+            return False
+        return all(self._is_rounded(arg, scale) or self._is_short(arg, scale) for arg in args)
+
+    def _is_short(self, term: Term, scale: int) -> bool:
+        """Check a constant's value, since its type was widened to match the other operands."""
+        if not isinstance(term, Parameter) or not term.type.is_number:
+            return False
+        slot = self.slots[term.index]
+        self.is_general &= slot.is_fixed
+        if slot.stored is None:
+            return True
+        if term.type.is_float:
+            return bool(round(slot.stored, scale) == slot.stored)
+        return not slot.stored % 10 ** (term.type.scale - scale)
+
+    def _is_from_clock(self, term: Term) -> bool:
+        if not term.type.is_timestamp:
+            return False
+        if isinstance(term, Apply):
+            return self._is_from_clock(term.args[0])
+        return isinstance(term, Parameter) and self.slots[term.index].source is NOW
+
+    @contextmanager
+    def _context(self, expression: Expr, *targets: DataType) -> Iterator[None]:
+        """Read floats as decimals within an expression that involves decimals and no float column."""
+        kinds = [*targets, *self._operand_types(expression)]
+        outer, self._scale = self._scale, None
+        if any(kind.is_decimal for kind in kinds) and not any(kind.is_float for kind in kinds):
+            self._scale = max(SCALE_MAX, *(kind.scale for kind in kinds))
+        try:
+            yield
+        finally:
+            self._scale = outer
+
+    def _operand_types(self, expression: Expr) -> Iterator[DataType]:
+        if isinstance(expression, Call) and expression.target is not None:
+            yield expression.target
+        elif isinstance(expression, ColumnName):
+            bound = self._bind(expression)
+            if not isinstance(bound, _Loose):
+                yield bound.type
+        elif isinstance(expression, (Literal, Placeholder)):
+            value = expression.value if isinstance(expression, Literal) else self._values.get(expression.key)
+            if isinstance(value, Decimal):
+                yield DataType.decimal(DIGITS_MAX)
+        else:
+            children = expression.children()
+            if isinstance(expression, Call) and expression.op == "case":
+                children = (*children[1::2], children[-1])
+            for child in children:
+                yield from self._operand_types(child)
+
+    # Constants become parameters.
+    def _store(self, loose: _Loose, column: ColumnDef) -> Parameter:
+        stored = None if isinstance(loose.value, Unbound) else fit_column(loose.value, column)
+        return self._parameter(column.type, loose.source, stored, target=column, convert=loose.convert)
+
+    def _place(self, loose: _Loose, near: DataType | None) -> Parameter:
+        kind, stored = settle(loose.value, near)
+        self.has_guessed |= near is None and isinstance(loose.value, Unbound)
+        return self._parameter(kind, loose.source, stored, near=near, convert=loose.convert)
+
+    def _parameter(
+        self,
+        kind: DataType,
+        source: Any,
+        stored: Any,
+        *,
+        near: DataType | None = None,
+        target: ColumnDef | None = None,
+        many: bool = False,
+        convert: Convert | None = None,
+    ) -> Parameter:
+        self.slots.append(
+            Slot(kind, near, target, source, many, not _has_placeholder(source), stored, convert)
+        )
+        return Parameter(len(self.slots) - 1, kind, many)
+
+    # Expressions become terms.
+    def _typed(self, expression: Expr, near: DataType | None) -> Term:
+        return self._settled(self._bind(expression), near)
+
+    def _settled(self, bound: Term | _Loose, near: DataType | None) -> Term:
+        return self._place(bound, near) if isinstance(bound, _Loose) else bound
+
+    def _bind(self, expression: Expr) -> Term | _Loose:
+        match expression:
+            case ColumnName():
+                name = resolve(expression, self._names)
+                if isinstance(expression, Identifier) and name.lower() in _CLOCK and name not in self._names:
+                    return self._clock(name.lower())
+                column = self._schema.column(name)
+                return ColumnRef(column.id, column.type)
+            case Literal():
+                return _Loose(expression.value, expression)
+            case Placeholder():
+                return _Loose(self._scalar(expression), expression)
+            case Membership():
+                return self._membership(expression)
+            case Aliased():
+                return self._bind(expression.term)
+            case Call():
+                try:
+                    return self._call(expression)
+                except TypeMismatchError as error:
+                    raise _placed_in(error, expression) from error
+        raise PredicateError(f"{expression!r} is not an expression of the store")
+
+    def _clock(self, name: str) -> _Loose:
+        self._now = self._now or current_time()
+        now = _Loose(self._now, NOW)
+        return now.converted(_date_of) if name == "current_date" else now
+
+    def _scalar(self, placeholder: Placeholder) -> Constant | Unbound:
+        value = self._values.get(placeholder.key, UNBOUND)
+        if isinstance(value, tuple):
+            raise TypeMismatchError(f"{placeholder!r} is bound to a list, which only IN and isin() take")
+        return value
+
+    def _membership(self, expression: Membership) -> Term:
+        source = expression.values
+        listed = gather(source, self._values)
+        with self._context(expression):
+            bound = self._bind(expression.term)
+        try:
+            if isinstance(bound, _Loose):
+                # NULL has no type of its own and takes that of what it is looked for in.
+                self.is_general &= not _has_placeholder(source)
+                first = next((value for value in listed if value is not None), None)
+                bound = self._place(bound, None if first is None else settle(first, None)[0])
+            term = bound
+            if term.type is DataType.DATE and (moments := [x for x in listed if isinstance(x, dt.datetime)]):
+                self.is_general &= not _has_placeholder(source)
+                term = _cast(term, settle(moments[0], None)[0])
+            kind = literal_type(term.type)
+            stored, dropped = settle_list(listed, term.type)
+        except TypeMismatchError as error:
+            raise _placed_in(error, expression) from error
+        if dropped and not stored:
+            self.is_general &= not _has_placeholder(source)
+            return _constant_truth(term, truth=False)
+        return Apply(
+            "in", (term, self._parameter(kind, source, stored, near=term.type, many=True)), DataType.BOOL
+        )
+
+    def _call(self, expression: Call) -> Term | _Loose:
+        op, args = expression.op, expression.args
+        if op in _CLOCK:
+            return self._clock(op)
+        if op in _MIRRORED:
+            with self._context(expression):
+                left, right = map(self._bind, _without_difference(*args))
+            return self._comparison(op, left, right, expression)
+        if op == "cast":
+            return self._cast(expression)
+        if op.startswith(INTERVAL):
+            raise TypeMismatchError("an interval can only be added to or subtracted from a date or timestamp")
+        if op in ("+", "-", "date_add") and (parts := parts_of(args[1])):
+            return self._shifted(args[0], parts, -1 if op == "-" else 1)
+        if op == "+" and (parts := parts_of(args[0])):
+            return self._shifted(args[1], parts, 1)
+        bound = [self._bind(arg) for arg in args]
+        if op in ("+", "-") and (shifted := self._calendar(op, bound)) is not None:
+            return shifted
+        if op in ("+", "-", "*") and (rational := self._rational(op, bound)) is not None:
+            return rational
+        if op in _EXACT:
+            bound = self._decimal_operands(op, bound)
+        if op == "nullif" and isinstance(bound[1], _Loose) and not isinstance(bound[0], _Loose):
+            bound[1] = bound[1].converted(partial(compared, bound[0].type))
+        terms = self._arguments(op, bound)
+        if op == "date_diff":
+            terms = tuple(_cast(term, DataType.DATE) if term.type.is_timestamp else term for term in terms)
+        if op == "-" and all(term.type.is_timestamp for term in terms):
+            raise TypeMismatchError(
+                "a difference of timestamps can only be compared with an INTERVAL; "
+                "use micros_between() or date_diff() for a number"
+            )
+        return _apply(op, *terms)
+
+    def _decimal_operands(self, op: str, bound: list[Term | _Loose]) -> list[Term | _Loose]:
+        """In a decimal context, read float operands as decimals."""
+        kinds = [each.type for each in bound if not isinstance(each, _Loose)]
+        if self._scale is None or any(kind.is_float for kind in kinds):
+            return bound
+        if op == "*":
+            convert = partial(operand, SCALE_MAX - sum(kind.scale for kind in kinds), SCALE_MAX)
+        else:
+            convert = partial(operand, self._scale, DIGITS_MAX - max([0, *(kind.scale for kind in kinds)]))
+        return [
+            each.converted(convert) if isinstance(each, _Loose) and isinstance(each.value, float) else each
+            for each in bound
+        ]
+
+    def _rational(self, op: str, bound: Sequence[Term | _Loose]) -> Term | None:
+        """Combine an integer and a decimal literal with one rounding: ``n * 0.1`` is ``n * 1 / 10``.
+
+        Decimal arithmetic would overflow on large integers.
+        """
+        is_swapped = isinstance(bound[0], _Loose)
+        term, literal = reversed(bound) if is_swapped else bound
+        if self._scale is not None or isinstance(term, _Loose) or not term.type.is_integer:
+            return None
+        if not isinstance(literal, _Loose) or not isinstance(literal.value, Numeral):
+            return None
+        top, bottom = (self._place(literal.converted(partial(ratio_part, index)), None) for index in (0, 1))
+        if op != "*":
+            term = _apply("*", term, bottom)
+        return _apply("truediv", _apply(op, top, term) if is_swapped else _apply(op, term, top), bottom)
+
+    def _shifted(self, moment: Expr, parts: Sequence[tuple[str, Expr]], sign: int) -> Term:
+        """Add an interval. Months are summed and added first, so that the day is clamped only once."""
+        bound = self._bind(moment)
+        self.has_guessed |= _is_unbound(bound)
+        term = self._settled(bound, None if _is_date(bound) else DataType.TIMESTAMP)
+        if term.type not in TEMPORAL:
+            raise TypeMismatchError(f"an interval is added to a date or timestamp, not to {term.type.value}")
+        totals: dict[str, Term] = {}
+        for unit, amount in parts:
+            op, factor = UNITS[unit]
+            if op == "date_add" and term.type.is_timestamp:
+                op, factor = "add_micros", factor * DAY_US
+            count = self._bind(amount)
+            if isinstance(count, _Loose):
+                count = self._place(count.converted(partial(steps_of, sign * factor, unit)), DataType.INT64)
+            elif count.type.is_integer:
+                count = _apply("*", count, self._typed(Literal(sign * factor), None))
+            else:
+                raise TypeMismatchError(f"a computed number of {unit}s must be an integer; cast it")
+            totals[op] = _apply("+", totals[op], count) if op in totals else count
+        for op in ("add_months", "date_add", "add_micros"):
+            if op in totals:
+                if op == "add_micros" and term.type is DataType.DATE:
+                    term = _cast(term, DataType.TIMESTAMP_NTZ)
+                term = _apply(op, term, totals[op])
+        return term
+
+    def _cast(self, expression: Call) -> Term:
+        target = expression.target
+        assert target is not None
+        with self._context(expression.args[0], target):
+            bound = self._bind(expression.args[0])
+        if isinstance(bound, _Loose):
+            if bound.value is None:
+                return self._place(bound, target)
+            if target.is_decimal or (isinstance(bound.value, Numeral) and not target.is_float):
+                bound = bound.converted(partial(cast_operand, target))
+        return _cast(self._settled(bound, target if _is_unbound(bound) else None), target)
+
+    def _arguments(self, op: str, bound: Sequence[Term | _Loose]) -> tuple[Term, ...]:
+        if op == "case":
+            values = self._unified([*bound[1::2], bound[-1]])
+            conditions = [self._settled(each, DataType.BOOL) for each in bound[:-1:2]]
+            pairs = [term for pair in zip(conditions, values, strict=False) for term in pair]
+            return (*pairs, values[-1])
+        if op in _CHOICES:
+            return tuple(self._unified(bound))
+        if op in _LOGIC:
+            return tuple(self._settled(each, DataType.BOOL) for each in bound)
+        wanted = _WANTED.get(op) or (OPERATORS[op].wanted if op in OPERATORS else ())
+        if wanted:
+            if op == "micros_between" and DataType.TIMESTAMP_NTZ in self._known(bound):
+                wanted = (DataType.TIMESTAMP_NTZ,) * 2
+            if _is_date(bound[0]) and op not in ("add_micros", "micros_between"):
+                wanted = (DataType.DATE, *wanted[1:])
+            wanted = (*wanted, *(None for _ in bound))
+            if DataType.BYTES in self._known(bound):
+                wanted = tuple(DataType.BYTES if kind is DataType.STRING else kind for kind in wanted)
+            return tuple(self._settled(each, near) for each, near in zip(bound, wanted, strict=False))
+        if op in _ARITHMETIC or op == "nullif":
+            known = self._known(bound)
+            # An int stays an int in arithmetic: its type decides how division behaves,
+            # and the digits of a Decimal those of the result.
+            near = known[0] if known else None
+            keeps = op in _ARITHMETIC
+            return tuple(self._place_beside(each, near, keeps) for each in bound)
+        near = DataType.TIMESTAMP if op.startswith(("trunc_", "extract_")) else None
+        return tuple(self._settled(each, None if _is_date(each) else near) for each in bound)
+
+    def _place_beside(self, bound: Term | _Loose, near: DataType | None, keeps_integers: bool) -> Term:
+        if not isinstance(bound, _Loose):
+            return bound
+        if isinstance(bound.value, Numeral):
+            bound = bound.converted(partial(adapt, kind=near))
+        if keeps_integers and isinstance(bound.value, (int, Decimal)):
+            near = None
+        return self._place(bound, near)
+
+    def _unified(self, bound: Sequence[Term | _Loose]) -> list[Term]:
+        """Settle values that must have one type: NULL and text take that of the others."""
+        known = self._known(bound)
+        near = common_type(known) if known else None
+        # A float that was read as a decimal must not narrow to an integer, which divides differently.
+        is_integer = near is not None and near.is_integer
+        return [
+            self._settled(each, None if is_integer and isinstance(each, _Loose) and each.convert else near)
+            for each in bound
+        ]
+
+    def _known(self, bound: Sequence[Term | _Loose]) -> list[DataType]:
+        """Give the types of terms; if there are none, those of constants that have one."""
+        known = [each.type for each in bound if not isinstance(each, _Loose)]
+        if known:
+            return known
+        typed = [each for each in bound if isinstance(each, _Loose) and _has_type(each)]
+        # The scale comes from the value, so the plan does not serve other values.
+        self.is_general &= not any(
+            isinstance(each.value, Decimal) and _has_placeholder(each.source) for each in typed
+        )
+        return [settle(each.value, None)[0] for each in typed]
+
+    def _calendar(self, op: str, bound: Sequence[Term | _Loose]) -> Term | None:
+        """Give ``date ± days`` and ``date - date``, or None if no date is involved."""
+        left, right = bound
+        if not (_is_date(left) or _is_date(right)):
+            return None
+        if op == "-" and (_is_date(right) or (isinstance(right, _Loose) and isinstance(right.value, str))):
+            dates = (self._settled(left, DataType.DATE), self._settled(right, DataType.DATE))
+            return Apply("date_diff", dates, result_type("date_diff", tuple(date.type for date in dates)))
+        if op == "+" and not _is_date(left):
+            left, right = right, left
+        # An unbound constant may turn out to be a date, which makes it another operator.
+        self.has_guessed |= op == "-" and _is_unbound(right)
+        date, days = self._settled(left, DataType.DATE), self._settled(right, DataType.INT64)
+        if op == "-":
+            days = Apply("neg", (days,), result_type("neg", (days.type,)))
+        return Apply("date_add", (date, days), result_type("date_add", (date.type, days.type)))
+
+    def _comparison(self, op: str, left: Term | _Loose, right: Term | _Loose, expression: Call) -> Term:
+        if isinstance(left, _Loose) and (not isinstance(right, _Loose) or _defers_to(left, right)):
+            op, left, right = _MIRRORED[op], right, left
+        if isinstance(left, _Loose):
+            known = [] if _has_type(left) else self._known([right])
+            left = self._place(left, known[0] if known else None)
+        if isinstance(right, _Loose):
+            if left.type is DataType.BOOL or (
+                left.type.is_exact and isinstance(right.value, (float, Decimal))
+            ):
+                right = right.converted(partial(compared, left.type))
+            value = right.value
+            if left.type.is_number and isinstance(value, (int, Decimal)) and _is_beyond(value, left.type):
+                self.is_general &= not _has_placeholder(right.source)
+                return self._beyond(op, left, value)
+            right = self._place(right, left.type)
+            widens = left.type is DataType.DATE and right.type.is_timestamp
+            if not widens and not is_comparable(left.type, right.type):
+                shown = "" if isinstance(value, Unbound) else f" {value!r}, which is {describe(value)}"
+                hint = conversion_hint(value, left.type) if isinstance(value, dt.datetime) else ""
+                raise TypeMismatchError(
+                    f"{_operand(expression)} is {left.type.value} and cannot be compared with{shown}"
+                    + (hint or f"; pass a {left.type.value} value")
+                )
+        if left.type is not right.type and left.type in TEMPORAL and right.type in TEMPORAL:
+            if left.type is DataType.DATE:
+                left = _cast(left, right.type)
+            else:
+                right = _cast(right, left.type)
+        return _apply(op, left, right)
+
+    def _beyond(self, op: str, term: Term, value: int | Decimal) -> Term:
+        """Compare with a constant that has no type."""
+        if op in ("=", "<>") and (term.type.is_exact or exact_float(value) is None):
+            return _constant_truth(term, truth=op == "<>")
+        if term.type.is_exact:
+            # Between two neighbouring numbers of the term's type there is no third.
+            units = math.floor(Fraction(value) * 10**term.type.scale)
+            if not (INT64_MIN <= units <= INT64_MAX if term.type.is_integer else abs(units) <= UNITS_MAX):
+                return _constant_truth(term, truth=(value > 0) == (op in ("<", "<=")))
+            op = "<=" if op in ("<", "<=") else ">"
+            return self._limited(op, term, literal_type(term.type), units)
+        try:
+            near = float(value)
+        except OverflowError:
+            near = float("inf") if value > 0 else float("-inf")
+        # Between two neighbouring floats no float lies, so the nearest one and
+        # the right strictness say the same as the integer does.
+        exact = exact_float(value) is not None
+        if not exact and near > value:
+            op = "<" if op in ("<", "<=") else ">="
+        elif not exact:
+            op = "<=" if op in ("<", "<=") else ">"
+        return self._limited(op, term, DataType.FLOAT64, near)
+
+    def _limited(self, op: str, term: Term, kind: DataType, stored: int | float) -> Term:
+        limit = self._parameter(kind, Literal(stored), stored, near=term.type)
+        return Apply(op, (term, limit), DataType.BOOL)
+
+
+def _apply(op: str, *args: Term) -> Term:
+    return Apply(op, args, result_type(op, tuple(arg.type for arg in args)))
+
+
+def _cast(term: Term, target: DataType) -> Term:
+    return Apply("cast", (term,), result_type("cast", (term.type,), target))
+
+
+def _date_of(moment: Constant) -> dt.date:
+    assert isinstance(moment, dt.datetime)
+    return moment.date()
+
+
+def _without_difference(left: Expr, right: Expr) -> tuple[Expr, Expr]:
+    """Rewrite the sides of ``a - b > interval`` as those of ``a > b + interval``."""
+    if isinstance(left, Call) and left.op == "-" and parts_of(right):
+        return left.args[0], left.args[1] + right
+    if isinstance(right, Call) and right.op == "-" and parts_of(left):
+        return right.args[1] + left, right.args[0]
+    return left, right
+
+
+def _defers_to(left: _Loose, right: _Loose) -> bool:
+    """Check whether, of two compared constants, the right one decides the type."""
+    if isinstance(left.value, float):
+        return isinstance(right.value, Decimal)
+    return isinstance(right.value, dt.date) and (isinstance(left.value, str) or left.source is NOW)
+
+
+def _has_placeholder(source: Any) -> bool:
+    if isinstance(source, tuple):
+        return any(isinstance(each, Placeholder) for each in source)
+    return isinstance(source, Placeholder)
+
+
+def _is_beyond(value: int | Decimal, near: DataType) -> bool:
+    """Say whether a number that is compared with a term has no type of its own, nor the term's."""
+    if isinstance(value, int):
+        return not INT64_MIN <= value <= INT64_MAX
+    if near.is_exact and units_of(value, near.scale) is not None:
+        return False
+    scale = scale_of(value)
+    return scale > DIGITS_MAX or units_of(value, scale) is None
+
+
+def _constant_truth(term: Term, *, truth: bool) -> Term:
+    return Apply("=" if truth else "<>", (term, term), DataType.BOOL)
+
+
+def _has_type(loose: _Loose) -> bool:
+    return loose.value is not None and not isinstance(loose.value, Unbound)
+
+
+def _is_unbound(bound: Term | _Loose) -> bool:
+    return isinstance(bound, _Loose) and isinstance(bound.value, Unbound)
+
+
+def _is_date(bound: Term | _Loose) -> bool:
+    if isinstance(bound, _Loose):
+        return type(bound.value) is dt.date
+    return bound.type is DataType.DATE
+
+
+def _operand(expression: Call) -> str:
+    side = expression.args[0]
+    return repr(expression.args[1] if isinstance(side, (Literal, Placeholder)) else side)
+
+
+def _placed_in(error: StatementError, expression: Expr) -> TypeMismatchError:
+    """Add the innermost expression that a type error lies in, once."""
+    text = str(error)
+    return TypeMismatchError(text if " (in " in text else f"{text} (in {expression!r})")

@@ -1,0 +1,88 @@
+"""Columns of decimals: from integers and Arrow, and to Arrow.
+
+Rules of the file: a column of decimals holds units of its scale. What has more
+digits than the column is refused with its row, never rounded; whoever wants
+rounding says so (``Decimal.quantize``, or a cast in Arrow).
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.columns.scaled import floor_to, grow_to
+from crescando.engine.expressions.decimals import beyond, write
+from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.errors import TypeMismatchError
+from crescando.schema import DIGITS_MAX, ColumnDef
+
+Mask = NDArray[np.bool_]
+
+
+def rescaled(units: NDArray[Any], scale: int, definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
+    """Give numbers of some scale in the units of a decimal column; anything where not valid.
+
+    Raises
+    ------
+    TypeMismatchError
+        Naming column and row, if a number has more digits than the column.
+    """
+    kind = definition.type
+    if units.dtype == np.uint64:
+        _refuse(units > np.uint64(np.iinfo(np.int64).max), valid, units, scale, definition)
+    units = units.astype(np.int64)
+    if scale > kind.scale:
+        grown, lost = floor_to(units, scale, kind.scale)
+    else:
+        grown, too_low, too_high = grow_to(units, scale, kind.scale)
+        lost = too_low | too_high
+    _refuse(lost | beyond(grown, kind), valid, units, scale, definition)
+    return grown.astype(PHYSICAL[kind])
+
+
+def _refuse(faulty: Mask, valid: Mask | None, units: NDArray[Any], scale: int, definition: ColumnDef) -> None:
+    if valid is not None:
+        faulty = faulty & valid
+    if faulty.any():
+        row = int(faulty.argmax())
+        raise TypeMismatchError(
+            f"column {definition.name!r}, row {row}: {write(int(units[row]), scale)} "
+            f"has more digits than {definition.type.value}"
+        )
+
+
+def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> NDArray[Any] | None:
+    """Return Arrow decimals of any width in the units of a decimal column; 0 where not valid.
+
+    Returns None if Arrow cannot rescale them exactly. Arrow does not report the row, so the caller
+    then converts them one by one.
+
+    Raises
+    ------
+    TypeMismatchError
+        Naming column and row, if a number has more digits than the column.
+    """
+    scale = definition.type.scale
+    if not 0 <= array.type.scale <= 38:
+        return None
+    try:
+        # Widened first, so that rescaling cannot overflow a 32-bit or 64-bit decimal.
+        exact = array.cast(pa.decimal128(38, array.type.scale)).cast(pa.decimal128(DIGITS_MAX, scale))
+    except pa.ArrowInvalid:
+        return None
+    # 18 digits fit the lower half of the 128 bits, which comes first.
+    units = np.frombuffer(exact.buffers()[1], np.int64, 2 * len(exact), 16 * exact.offset)[::2]
+    return rescaled(units if valid is None else np.where(valid, units, 0), scale, definition, valid)
+
+
+def arrow_decimals(pa: Any, column: Column) -> Any:
+    """Give a column as an Arrow array of decimal128 with its precision and scale."""
+    units = column.values.astype(np.int64)
+    halves = np.stack([units, units >> np.int64(63)], axis=1)
+    kind = pa.decimal128(column.type.precision, column.type.scale)
+    bits = None
+    if column.valid is not None:
+        bits = pa.py_buffer(np.packbits(column.valid, bitorder="little"))
+    return pa.Array.from_buffers(kind, len(units), [bits, pa.py_buffer(halves)])

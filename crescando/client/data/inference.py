@@ -1,0 +1,204 @@
+"""A table's schema from data that is there already.
+
+Rules of the file: a type is taken from the data's own dtype, never from the
+look of its values; what has no dtype (lists, object arrays) is judged by the
+Python types in it. Unsigned integers get the next wider signed type. Keys are
+not nullable, everything else is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.columns import is_nan
+from crescando.client.data.constant import normalise, scale_of, type_of
+from crescando.client.data.sources import normalise_column, sample_columns
+from crescando.errors import SpecError, TypeMismatchError
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
+
+_NUMPY: dict[str, DataType] = {
+    "bool": DataType.BOOL,
+    "int8": DataType.INT8,
+    "int16": DataType.INT16,
+    "int32": DataType.INT32,
+    "int64": DataType.INT64,
+    "uint8": DataType.INT16,
+    "uint16": DataType.INT32,
+    "uint32": DataType.INT64,
+    "uint64": DataType.INT64,
+    "float16": DataType.FLOAT32,
+    "float32": DataType.FLOAT32,
+    "float64": DataType.FLOAT64,
+}
+
+_DECIMAL = DataType.decimal(DIGITS_MAX)
+
+_PYTHON: dict[type, DataType | None] = {
+    type(None): None,
+    bool: DataType.BOOL,
+    int: DataType.INT64,
+    float: DataType.FLOAT64,
+    Decimal: _DECIMAL,
+    str: DataType.STRING,
+    bytes: DataType.BYTES,
+}
+
+WIDE_SCALE = 9
+"""Largest default scale of a decimal narrowed to 18 digits, so that later values have room to grow."""
+
+
+def schema_from(
+    name: str,
+    frame: object,
+    *,
+    partition_key: str | None = None,
+    primary_key: str | Sequence[str] = (),
+    partition: Partition | None = None,
+) -> TableSchema:
+    """Give the schema of a table that can hold a frame's rows.
+
+    Parameters
+    ----------
+    name : str
+        Of the table.
+    frame : object
+        A pandas, Polars or Spark DataFrame, Arrow table or stream, structured array, dict of
+        columns, or dict rows. Only the schema of a stream is read; other iterators are rejected.
+    partition_key : str, optional
+        The first column of the primary key if not given.
+    primary_key : str or sequence of str
+        Empty for a table whose rows have no key of their own.
+    partition : HashPartition or RangePartition, optional
+        Hash if not given.
+
+    Raises
+    ------
+    SpecError
+        If the schema is not valid; the text names the mend.
+    TypeMismatchError
+        If a column's type cannot be told, or has no equal here.
+    """
+    keys = (primary_key,) if isinstance(primary_key, str) else tuple(primary_key)
+    if partition_key is None:
+        if not keys:
+            raise SpecError(
+                "name the partition key: partition_key='…' (or a primary key, whose first column serves)"
+            )
+        partition_key = keys[0]
+    raw = sample_columns(frame)
+    required = {partition_key, *keys}
+    columns = tuple(
+        ColumnDef(column, infer_type(column, values), column not in required)
+        for column, values in raw.items()
+    )
+    schema = TableSchema(name, columns, partition_key, keys, partition or HashPartition())
+    schema.validate()
+    return schema
+
+
+def infer_type(name: str, values: Any) -> DataType:
+    """Give the type of a column's values, in any of the forms that rows come in.
+
+    Raises
+    ------
+    TypeMismatchError
+        Naming the column and what to do.
+    """
+    values = normalise_column(name, values)
+    if isinstance(values, list):
+        return _from_objects(name, values)
+    if isinstance(values, np.ndarray):
+        return _from_dtype(name, values.dtype)
+    return _from_arrow(name, values)
+
+
+def _from_dtype(name: str, dtype: np.dtype[Any]) -> DataType:
+    if dtype.kind in "UT":
+        return DataType.STRING
+    if dtype.kind == "M":
+        return DataType.DATE if np.datetime_data(dtype)[0] in ("Y", "M", "W", "D") else DataType.TIMESTAMP
+    if dtype.name not in _NUMPY:
+        raise _unsupported(name, dtype)
+    return _NUMPY[dtype.name]
+
+
+def _from_arrow(name: str, array: Any) -> DataType:
+    from pyarrow import types
+
+    kind = array.type
+    if types.is_large_string(kind) or types.is_null(kind):
+        return DataType.STRING
+    if types.is_large_binary(kind):
+        return DataType.BYTES
+    if types.is_date(kind):
+        return DataType.DATE
+    if types.is_timestamp(kind):
+        return DataType.TIMESTAMP_NTZ if kind.tz is None else DataType.TIMESTAMP
+    if types.is_decimal(kind):
+        precision = max(kind.precision, kind.scale)
+        if kind.scale >= 0 and precision <= DIGITS_MAX:
+            return DataType.decimal(precision, kind.scale)
+        return _narrowed_decimal(name, array.drop_null().unique().to_pylist(), kind.scale)
+    found = _NUMPY.get({"float": "float32", "double": "float64"}.get(str(kind), str(kind)))
+    if found is None:
+        raise _unsupported(name, kind)
+    return found
+
+
+def _unsupported(name: str, kind: object) -> TypeMismatchError:
+    return TypeMismatchError(
+        f"column {name!r}: no column type holds {kind}; convert it to numbers or strings, or drop it"
+    )
+
+
+def _from_objects(name: str, values: list[Any]) -> DataType:
+    if not values:
+        raise TypeMismatchError(
+            f"column {name!r} has no values to infer a type from; add one, or declare it with ColumnDef"
+        )
+    classes = set(map(type, values))
+    if classes <= _PYTHON.keys() and Decimal not in classes:
+        kinds = {_PYTHON[each] for each in classes}
+    else:
+        # The class is not enough: a datetime may have a zone, and a NumPy scalar may be NaT.
+        try:
+            values = list(map(normalise, values))
+            kinds = {_PYTHON.get(type(value)) or type_of(value) for value in values}
+        except TypeMismatchError as error:
+            raise TypeMismatchError(f"column {name!r}: {error}") from error
+    found = {kind for kind in kinds if kind is not None}
+    if found == {DataType.INT64, DataType.FLOAT64}:
+        return DataType.FLOAT64
+    if len(found) > 1 and any(map(is_nan, values)):
+        # DataFrame.to_dict() writes NaN for a missing value of any type.
+        return _from_objects(name, [value for value in values if not is_nan(value)])
+    if found - {DataType.INT64} == {_DECIMAL}:
+        numbers = [Decimal(value) for value in values if value is not None]
+        scale = max(map(scale_of, numbers))
+        if scale + _whole_digits(numbers) <= DIGITS_MAX:
+            return DataType.decimal(DIGITS_MAX, scale)
+        return _narrowed_decimal(name, numbers, scale)
+    if len(found) > 1:
+        seen = ", ".join(sorted(each.value for each in found))
+        raise TypeMismatchError(f"column {name!r} mixes {seen}; convert its values to one type")
+    return found.pop() if found else DataType.STRING
+
+
+def _narrowed_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
+    """Return a decimal of 18 digits that holds numbers declared with more."""
+    whole = _whole_digits(numbers)
+    fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)
+    if whole + fraction > DIGITS_MAX:
+        raise TypeMismatchError(
+            f"column {name!r} needs {whole} digits before the point and {fraction} after it, and a decimal "
+            f"has at most {DIGITS_MAX}; round it, or convert it to floats or strings"
+        )
+    return DataType.decimal(DIGITS_MAX, max(fraction, min(scale, WIDE_SCALE, DIGITS_MAX - whole)))
+
+
+def _whole_digits(numbers: Sequence[Decimal]) -> int:
+    return max([0, *(number.adjusted() + 1 for number in numbers if number)])

@@ -1,0 +1,113 @@
+"""User data as typed columns of a table: the entry point of inserts, upserts and bulk loads.
+
+The columns never share memory with the input, so the caller may change it once the call returns.
+``docs/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+
+import numpy as np
+
+from crescando.client.data.arrow import column_from_arrow
+from crescando.client.data.columns import column_from_array, column_from_list
+from crescando.client.data.sources import normalise_column, split_columns
+from crescando.engine.statement.shape import Column
+from crescando.errors import TypeMismatchError
+from crescando.schema import ColumnDef, TableSchema
+
+
+@dataclass(frozen=True, slots=True)
+class Intake:
+    """Typed rows, ready to insert.
+
+    Attributes
+    ----------
+    n_rows : int
+    definitions : tuple of ColumnDef
+        The columns that values are given for.
+    columns : tuple of Column, each of length `n_rows`
+    """
+
+    n_rows: int
+    definitions: tuple[ColumnDef, ...]
+    columns: tuple[Column, ...]
+
+
+def take_in(
+    schema: TableSchema, rows: object, *, fills_missing: bool = True, nan_is_null: bool | None = None
+) -> Intake:
+    """Give rows as typed columns of a table.
+
+    Parameters
+    ----------
+    schema : TableSchema
+        With catalog ids.
+    rows : object
+        Any container that `split_columns` accepts.
+    fills_missing : bool
+        Whether columns that are not given become NULL (insert), so that those
+        that are not nullable must be given, and dict rows may differ in their
+        keys; otherwise (upsert) only keys are required and all rows name the
+        same columns, since a column not named keeps its value.
+    nan_is_null : bool, optional
+        True makes every NaN NULL. By default only pandas' NaN is, except in a NOT NULL float
+        column. False keeps the NaN of a float array in every float column.
+
+    Raises
+    ------
+    UnknownColumnError
+        For a column the table does not have, with the nearest name.
+    TypeMismatchError
+        For a value that does not fit, a missing column, columns of different
+        lengths, or an object that is none of the forms; naming column and row.
+    """
+    raw = split_columns(rows, schema, fills_missing=fills_missing)
+    for name in raw:
+        schema.column(name)
+    required = schema.key_columns
+    if fills_missing:
+        required |= {column.name for column in schema.columns if not column.nullable}
+    missing = [name for name in schema.column_names if name in required and name not in raw]
+    if missing:
+        raise TypeMismatchError(
+            f"column {missing[0]!r} of table {schema.name!r} is not nullable and not given"
+        )
+    definitions = tuple(column for column in schema.columns if column.name in raw)
+    columns = tuple(_typed(raw[definition.name], definition, nan_is_null) for definition in definitions)
+    _check_lengths(definitions, columns)
+    _check_partition_key(schema, definitions, columns)
+    return Intake(len(columns[0]), definitions, columns)
+
+
+def _typed(values: object, definition: ColumnDef, nan_is_null: bool | None) -> Column:
+    if not isinstance(values, list):
+        keeps_nan = definition.type.is_float and (nan_is_null is not None or not definition.nullable)
+        values = normalise_column(definition.name, values, keeps_nan=keeps_nan)
+    if isinstance(values, list):
+        return column_from_list(values, definition, nan_is_null=bool(nan_is_null))
+    if isinstance(values, np.ndarray):
+        return column_from_array(values, definition, nan_is_null=bool(nan_is_null))
+    return column_from_arrow(values, definition, nan_is_null=bool(nan_is_null))
+
+
+def _check_lengths(definitions: tuple[ColumnDef, ...], columns: tuple[Column, ...]) -> None:
+    for definition, column in zip(definitions, columns, strict=True):
+        if len(column) != len(columns[0]):
+            raise TypeMismatchError(
+                f"column {definition.name!r} has {len(column)} values and "
+                f"column {definitions[0].name!r} has {len(columns[0])}"
+            )
+
+
+def _check_partition_key(
+    schema: TableSchema, definitions: tuple[ColumnDef, ...], columns: tuple[Column, ...]
+) -> None:
+    for definition, column in zip(definitions, columns, strict=True):
+        if definition.name == schema.partition_key and definition.type.is_float:
+            nans = np.isnan(column.values)
+            if nans.any():
+                raise TypeMismatchError(
+                    f"column {definition.name!r} is the partition key; row {int(nans.argmax())} has NaN"
+                )

@@ -1,0 +1,48 @@
+"""Result columns as a pandas DataFrame. pandas is optional and imported on first use."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any
+
+import numpy as np
+
+from crescando.client.data.columns import python_values
+from crescando.engine.statement.shape import Column
+from crescando.schema import DataType
+
+
+def frame(names: Sequence[str], columns: Sequence[Column]) -> Any:
+    """Give columns as a DataFrame; see `Answer.to_pandas` for the dtypes."""
+    import pandas as pd
+
+    series = [pd.Series(_array(pd, column), copy=False) for column in columns]
+    # Built by place and named afterwards.
+    built = pd.concat(series, axis=1) if series else pd.DataFrame()
+    built.columns = pd.Index(list(names))
+    return built
+
+
+def _array(pd: Any, column: Column) -> Any:
+    has_null = column.valid is not None and not column.valid.all()
+    missing = ~column.valid if column.valid is not None and has_null else None
+    if column.type is DataType.STRING:
+        texts, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
+        # Before version 3 that is NumPy's, which would make a text of None.
+        return texts if isinstance(kind, np.dtype) else pd.array(texts, dtype=kind)
+    if column.type.is_decimal or column.type is DataType.BYTES:
+        return np.array(python_values(column), object)
+    if column.type is DataType.DATE:
+        days = column.values.astype("datetime64[D]").astype(object)
+        if missing is not None:
+            days[missing] = None
+        return days
+    if column.type.is_timestamp:
+        instants = column.values.astype("datetime64[us]")
+        if missing is not None:
+            instants[missing] = np.datetime64("NaT")
+        return pd.DatetimeIndex(instants).tz_localize("UTC" if column.type is DataType.TIMESTAMP else None)
+    if missing is None:
+        return column.values.copy()
+    kinds = {"b": pd.arrays.BooleanArray, "i": pd.arrays.IntegerArray, "f": pd.arrays.FloatingArray}
+    return kinds[column.values.dtype.kind](column.values.copy(), missing)
