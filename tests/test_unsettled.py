@@ -7,10 +7,10 @@ from typing import Any
 
 import pytest
 
-from crescando.composition.unsettled import Unsettled
+from crescando.composition.client_queue import Unsettled
 from crescando.errors import OperationError
 from crescando.protocol.requests import Batch, Pending, ReadInParts
-from crescando.roles.client.tracking.completion import Executed
+from crescando.roles.client.tracking.records import Executed
 from crescando.types import Position
 
 GONE = OperationError("nobody knows")

@@ -18,8 +18,7 @@ from functools import partial
 from typing import Any, Protocol, TypeVar
 
 from crescando.client.futures.promise import fail, resolve, then
-from crescando.composition.client_queue import Submitted
-from crescando.composition.unsettled import Unsettled
+from crescando.composition.client_queue import Submitted, Unsettled
 from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import (
     LOAD_GONE,
@@ -42,8 +41,7 @@ from crescando.protocol.requests import (
     WriteOutcome,
 )
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.completion import Completion, Executed, Stable
-from crescando.roles.client.tracking.records import Asked, Waiting, n_requests
+from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Waiting, n_requests
 from crescando.routing.ecast.messages import ConfigState
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import (

@@ -38,7 +38,7 @@ from crescando.consensus.multipaxos.messages import (
 from crescando.engine.base import Results
 from crescando.engine.columns.string_heap import Texts
 from crescando.errors import RemoteProtocolError
-from crescando.protocol.authorization import PERMITS, SENDERS
+from crescando.protocol.authorization import PERMITS, SENDERS, without_right
 from crescando.protocol.discovery import ChangeRouters, Describe, Described, RoutersChanged
 from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
 from crescando.protocol.messages import (
@@ -72,7 +72,6 @@ from crescando.protocol.migration import (
     FetchParcels,
     Parcel,
 )
-from crescando.protocol.rights import without_right
 from crescando.routing.ecast.messages import (
     Batch,
     ConfigRequest,
@@ -360,7 +359,7 @@ def decoder_for(sender: ProcessId, receiver: ProcessId, denial: str = "") -> Dec
     sender, receiver : ProcessId
     denial : str
         Why the sender may not administer the cluster; empty if it may. Whatever takes that right
-        goes on with it (`crescando.protocol.rights`).
+        goes on with it (`crescando.protocol.authorization`).
 
     Returns
     -------

@@ -178,7 +178,7 @@ class PinAnswered(msgspec.Struct, frozen=True, array_like=True, tag="pin-answere
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
     """Ask a storage process on standby, or a super, to leave the cluster and end.
 
-    `denial` says why whoever asks may not; it is filled in where the message arrives (`crescando.protocol.rights`).
+    `denial` says why whoever asks may not; it is filled in where the message arrives (`crescando.protocol.authorization`).
     """
 
     request: int

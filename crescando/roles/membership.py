@@ -4,15 +4,23 @@ Rules of the file: a process that is there from the beginning is given the first
 configuration. One that comes later joins by its own first message, whose
 delivery carries the configuration after it (RB13 §6.1): until then it knows
 nothing, and nothing is delivered to it.
+
+A process that is asked to leave: a storage process on standby, or a super.
+
+Rules of the file: a process leaves by its own message, which the order refuses
+while it holds a ring position or has a part in a change. Whoever asked is told
+why if it is refused; that it was not shows in the configuration, and the process
+ends, as anybody does who is no member any more. Asking again is harmless.
 """
 
 from __future__ import annotations
 
-from typing import Generic, TypeVar
+from typing import Any, Generic, TypeVar
 
+from crescando.protocol.messages import Retire, Retires
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
-from crescando.routing.rubberband.messages import ConfigMessage, Join, encode_message
+from crescando.routing.rubberband.messages import ConfigMessage, Join, Leave, encode_message
 from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -109,3 +117,44 @@ class Following(Generic[C]):
             self._config = self.config.apply(message)
         self.position = Position(int(part.position[index]))
         return message, before
+
+
+class Retirement:
+    """One process's leave.
+
+    Parameters
+    ----------
+    following : Following
+    multicast : Multicast
+    """
+
+    def __init__(self, following: Following[Any], multicast: Multicast) -> None:
+        self._following = following
+        self._multicast = multicast
+        self._number = 0
+        self._askers: dict[ProcessId, int] = {}
+
+    def take(self, peer: ProcessId, question: Retire) -> list[tuple[ProcessId, Retires]]:
+        """Take the request to leave; gives what can be answered at once."""
+        if question.denial:
+            return [(peer, Retires(question.request, question.denial))]
+        if not self._following.is_joined:
+            return [(peer, Retires(question.request, f"{self._following.me} has not joined yet"))]
+        self._askers[peer] = question.request
+        if not self._following.is_leaving:
+            self._following.is_leaving = True
+            self._number = configure(self._multicast, self._following.me, Leave(self._following.me))
+        return []
+
+    def settle(self, event: StableEvent) -> list[tuple[ProcessId, Retires]]:
+        """Give what is to be answered if the leave was refused."""
+        for exception in event.exceptions:
+            if self._following.is_leaving and exception.number == self._number:
+                self._following.is_leaving = False
+                askers, self._askers = self._askers, {}
+                return [(peer, Retires(request, exception.reason)) for peer, request in askers.items()]
+        return []
+
+    def end_session(self, peer: ProcessId) -> None:
+        """Forget whoever asked and has gone."""
+        self._askers.pop(peer, None)

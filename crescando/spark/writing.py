@@ -16,7 +16,7 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any
 
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
-from crescando.client.execution.progress import PER_LEASE
+from crescando.client.execution.dispatcher import PER_LEASE
 from crescando.errors import (
     CrescandoError,
     RefusedError,

@@ -13,8 +13,12 @@ from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.simulation.cluster import SimulatedCluster
-from crescando.testing.simulation.elastic import ELASTIC_KINDS, ElasticCluster, draw_elastic_faults
-from crescando.testing.simulation.elastic_run import run_elastic_seed
+from crescando.testing.simulation.elastic import (
+    ELASTIC_KINDS,
+    ElasticCluster,
+    draw_elastic_faults,
+    run_elastic_seed,
+)
 from crescando.testing.simulation.run import SPAN_S, run_seed
 from crescando.testing.simulation.stages import STEPS
 

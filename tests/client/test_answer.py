@@ -15,8 +15,8 @@ import pytest
 from crescando import errors
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import column_from_list
+from crescando.client.execution.clauses import ordered
 from crescando.client.execution.merge import rows_answer
-from crescando.client.execution.order import ordered
 from crescando.engine.statement.shape import Column
 from crescando.errors import UnknownColumnError
 from crescando.protocol.requests import Piece, ReadInParts

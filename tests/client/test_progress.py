@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import pytest
 
-from crescando.client.execution import progress
-from crescando.client.execution.progress import Progress
+from crescando.client.execution import dispatcher as progress
+from crescando.client.execution.dispatcher import Progress
 
 
 class _Clock:

@@ -11,7 +11,7 @@ import pytest
 from crescando.client.bulk import load as load_module
 from crescando.client.bulk.load import Load, StagedPart
 from crescando.client.bulk.tickets import LoadTicket, PartReceipt
-from crescando.client.execution import progress
+from crescando.client.execution import dispatcher as progress
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.futures.pending import Pending
 from crescando.engine.statement.load_steps import LoadCount

@@ -12,7 +12,7 @@ from crescando.engine.decoding import read_calls, read_columns
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations, Part
 from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters
-from crescando.roles.storage.scheduler.shapes import Shapes
+from crescando.roles.storage.scheduler.decoding import Shapes
 from crescando.routing.batch import offsets_of
 from crescando.types import FULL_RING, KeyRange
 

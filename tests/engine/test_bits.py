@@ -9,7 +9,7 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.columns.bits import Bits
+from crescando.engine.columns.encoded import Bits
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using

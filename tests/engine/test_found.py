@@ -6,9 +6,9 @@ from typing import Any
 
 import pytest
 
-from crescando.engine.scan.write import found
+from crescando.engine.scan.write import matches as found
 from crescando.engine.scan.write import replay as order
-from crescando.engine.scan.write.found import Found
+from crescando.engine.scan.write.matches import Found
 from tests.engine.differential import Play, Shares
 
 pytestmark = pytest.mark.differential

@@ -9,7 +9,7 @@ import sys
 
 from crescando.nodes.__main__ import main
 from crescando.roles.membership import Following
-from crescando.roles.storage.lease import ServingLease
+from crescando.roles.storage.leased_reads import ServingLease
 
 CARELESS = "s2"
 

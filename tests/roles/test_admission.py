@@ -21,10 +21,9 @@ from crescando.roles.storage.scheduler.admission import (
     Admission,
     Admitted,
 )
+from crescando.roles.storage.scheduler.backpressure import HOLD_S, Restraint
 from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, Costs
-from crescando.roles.storage.scheduler.load import WORTH_SCANS
-from crescando.roles.storage.scheduler.restraint import HOLD_S, Restraint
+from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORTH_SCANS, Costs
 from crescando.types import FULL_RING, ProcessId
 
 READS = [Shape(Kind.READ, table, 0) for table in range(1, 5)]

@@ -13,10 +13,9 @@ from crescando.errors import ClosedError
 from crescando.protocol.requests import Alike, Isolation, LoadEnd, Request
 from crescando.roles.client.queue import Requests
 from crescando.roles.client.reads.direct import DirectReads
-from crescando.roles.client.tracking.behind import Behind
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.payload import TOGETHER, Packing, Spread
-from crescando.roles.client.tracking.records import Asked, Waiting
+from crescando.roles.client.tracking.records import Asked, Behind, Waiting
 from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.test_client import ME, S0, Desk, rows, wrote

@@ -23,8 +23,8 @@ from crescando.process import Output
 from crescando.protocol.messages import BasicRefused, Forget, Inquire, Inquired, ReadBasic
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.config_cache import ASK_S
+from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
 from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S
-from crescando.roles.client.reads.standing import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message

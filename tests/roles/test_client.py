@@ -25,7 +25,7 @@ from crescando.protocol.messages import Answered, Attach, Inquire, Inquired, Pin
 from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.outcomes import ASKED_MAX, PROMISED
-from crescando.roles.client.tracking.completion import Completion, one_by_one
+from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Welcome

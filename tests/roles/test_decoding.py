@@ -26,8 +26,7 @@ from crescando.engine.statement.shape import (
     encode_parameters,
 )
 from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.decoding import RUN_MIN, decode_together
-from crescando.roles.storage.scheduler.shapes import KnownShape, Shapes
+from crescando.roles.storage.scheduler.decoding import RUN_MIN, KnownShape, Shapes, decode_together
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.schema import DataType
 from crescando.types import FULL_RING, MessageKind, ProcessId

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crescando.consensus.base import Ballot
 from crescando.errors import NoQuorumError
-from crescando.roles.client.quorum import QuorumWatch
+from crescando.roles.client.liveness import QuorumWatch
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.ecast.messages import Pulse, Quorum

@@ -13,9 +13,9 @@ from crescando.engine.base import Results, Rows
 from crescando.engine.statement.shape import Column, encode_call, encode_parameters
 from crescando.engine.write_results import Written, join_written
 from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
-from crescando.roles.client.tracking.completion import Executed, Stable
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run, Runs
 from crescando.roles.client.tracking.payload import Packing, Spread
+from crescando.roles.client.tracking.records import Executed, Stable
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.test_client import ME, S0, Desk, keys_of, rows, written, wrote

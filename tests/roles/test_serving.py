@@ -15,8 +15,7 @@ from crescando.process import Output
 from crescando.protocol.messages import Attach, BasicRefused, Forget, Ping, Pong, ReadBasic, ReadReplica
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.lease import RENEWALS, ServingLease
-from crescando.roles.storage.leased_reads import Serving, covers
+from crescando.roles.storage.leased_reads import RENEWALS, Serving, ServingLease, covers
 from crescando.routing.base import ReadsEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused

@@ -7,8 +7,7 @@ from collections.abc import Sequence
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
-from crescando.testing.simulation.elastic import ELASTIC_KINDS
-from crescando.testing.simulation.elastic_run import run_elastic_seed
+from crescando.testing.simulation.elastic import ELASTIC_KINDS, run_elastic_seed
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine
 

@@ -14,8 +14,14 @@ import pytest
 
 from crescando.engine.kv import KvEngine
 from crescando.testing.simulation.crash_matrix import SPEC, Matrix, aims, run_round
-from crescando.testing.simulation.elastic import TRANSFORMATIONS, VICTIMS, Aim, ElasticCluster
-from crescando.testing.simulation.elastic_run import CHANGES_MIN, run_elastic_seed
+from crescando.testing.simulation.elastic import (
+    CHANGES_MIN,
+    TRANSFORMATIONS,
+    VICTIMS,
+    Aim,
+    ElasticCluster,
+    run_elastic_seed,
+)
 from crescando.testing.simulation.stages import STEPS
 from tests.simulation.elastic_runs import run_elastic
 from tests.simulation.runs import small_engine

@@ -10,8 +10,7 @@ import pytest
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.rubberband.keyspace import Contract, Expand, Transformation
 from crescando.testing.simulation.crash_matrix import SPEC
-from crescando.testing.simulation.elastic import ElasticCluster
-from crescando.testing.simulation.elastic_run import judge_elastic
+from crescando.testing.simulation.elastic import ElasticCluster, judge_elastic
 from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine

@@ -21,7 +21,7 @@ from crescando.roles.storage.bulk import staging
 from crescando.roles.storage.bulk.staging import Staging
 from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.routing.rubberband.loads import Loads
-from crescando.testing.simulation.loading_run import run_loading_seed
+from crescando.testing.simulation.loading import run_loading_seed
 from tests.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation

@@ -24,8 +24,7 @@ from crescando.protocol.messages import BasicRefused
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.reads.basic import BasicReads
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.lease import ServingLease
-from crescando.roles.storage.leased_reads import Serving
+from crescando.roles.storage.leased_reads import Serving, ServingLease
 from crescando.routing.ecast.messages import Lease, LeaseRequest
 from crescando.routing.rubberband.keyspace import Contract
 from crescando.routing.rubberband.messages import Reconfigure

@@ -14,7 +14,7 @@ from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.bulk.pins import Pins
 from crescando.roles.storage.cycles import Execution
 from crescando.testing.harness.verdict import Verdict
-from crescando.testing.simulation.elastic_run import run_elastic_seed
+from crescando.testing.simulation.elastic import run_elastic_seed
 from crescando.testing.simulation.pins import PinningCluster, check_pins
 from tests.simulation.judge import TwinJudge, world_of
 from tests.simulation.runs import small_engine

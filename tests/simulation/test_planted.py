@@ -14,8 +14,8 @@ from crescando.consensus.multipaxos.messages import Promise
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.errors import CountUnknownError, LostError, RefusedError
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.completion import Completion
 from crescando.roles.client.tracking.in_flight import InFlight
+from crescando.roles.client.tracking.records import Completion
 from crescando.roles.storage.leased_reads import Serving
 from crescando.routing.ecast import record as record_module
 from crescando.routing.ecast.application import Application

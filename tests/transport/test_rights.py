@@ -12,8 +12,8 @@ import pytest
 pytest.importorskip("cryptography")
 
 from crescando.errors import CredentialsError
+from crescando.protocol import authorization as rights
 from crescando.protocol import codec as wire
-from crescando.protocol import rights
 from crescando.protocol.authorization import PERMITS
 from crescando.protocol.discovery import ChangeRouters
 from crescando.protocol.messages import Retire

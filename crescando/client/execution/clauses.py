@@ -4,6 +4,13 @@ Rules of the file: groups are complete only where all scopes have been merged,
 so these clauses are evaluated by the client, by the engine's own evaluator:
 three-valued logic, errors and order are the same everywhere. Names are those
 of the output columns.
+
+ORDER BY, OFFSET and LIMIT over a complete answer.
+
+Rules of the file: NULL is first ascending and last descending, NaN is above
++inf, -0.0 equals 0.0, strings go by code point: the engine's own order. Ties go
+by what the caller appends to the keys, so that the same rows always come in the
+same order.
 """
 
 from __future__ import annotations
@@ -14,17 +21,44 @@ import numpy as np
 
 from crescando.client.binder.bind import Binder
 from crescando.client.data.columns import take
-from crescando.client.execution.order import ordered
 from crescando.client.expressions.expression import Expr, Ordering
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, to_column
+from crescando.engine.scan.read.rowset import sort_keys
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column, Term
 from crescando.errors import ReadFailedError
 from crescando.schema import ColumnDef, TableSchema
+
+
+def ordered(
+    columns: Sequence[Column], keys: Sequence[tuple[Column, bool]], limit: int | None, offset: int = 0
+) -> tuple[Column, ...]:
+    """Give some of the first rows of columns in the order of keys.
+
+    Parameters
+    ----------
+    columns : sequence of Column
+    keys : sequence of (Column, bool)
+        Most significant first; True for descending. None at all keeps the order.
+    limit : int or None
+        How many rows; None for all.
+    offset : int
+        How many rows to leave out before.
+    """
+    stop = None if limit is None else offset + limit
+    if not keys:
+        return tuple(column.slice(offset, len(column) if stop is None else stop) for column in columns)
+    words = [
+        word
+        for column, is_descending in keys
+        for word in sort_keys(from_column(column), is_descending=is_descending)
+    ]
+    rows = np.lexsort(words[::-1])[offset:stop]
+    return tuple(take(column, rows) for column in columns)
 
 
 class Clauses:

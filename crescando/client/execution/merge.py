@@ -13,8 +13,7 @@ from typing import Any, TypeVar
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import unite
-from crescando.client.execution.clauses import Clauses
-from crescando.client.execution.order import ordered
+from crescando.client.execution.clauses import Clauses, ordered
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column

@@ -21,11 +21,11 @@ from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.matcher import Matcher
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.match.sharing import Sharing
-from crescando.engine.scan.read.readers import Families, Readers
+from crescando.engine.scan.read.collector import Families, Readers
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
-from crescando.engine.scan.write.found import Found
 from crescando.engine.scan.write.inserts import KeySlots, arrive
+from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.replay import Replay, updated_columns
 from crescando.engine.scan.write.write_set import Images, Origins
 from crescando.engine.scan.write.writer import Tally, Writer

@@ -18,9 +18,9 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sharing import Sharing
-from crescando.engine.scan.read.readers import Families, Readers
-from crescando.engine.scan.write.found import Found
+from crescando.engine.scan.read.collector import Families, Readers
 from crescando.engine.scan.write.inserts import KeySlots
+from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.write_set import Origins
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table

@@ -14,10 +14,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.columns.bits import Bits
 from crescando.engine.columns.derived_positions import Placed, Placing
 from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.encoded import Lane, Packed, lane_parts
+from crescando.engine.columns.encoded import Bits, Lane, Packed, lane_parts
 from crescando.engine.columns.frame_of_reference import Narrowed, can_narrow, narrow, unknown
 from crescando.engine.columns.sequential_codes import Counted
 from crescando.engine.columns.sort_keys import I64, Mask

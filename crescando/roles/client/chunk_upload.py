@@ -31,8 +31,7 @@ from crescando.protocol.loads import (
 )
 from crescando.protocol.requests import LoadEnd, Request, StagedChunk
 from crescando.roles.client.reads.config_cache import KnownLayout
-from crescando.roles.client.tracking.completion import Completion, Executed, Told
-from crescando.roles.client.tracking.records import Waiting
+from crescando.roles.client.tracking.records import Completion, Executed, Told, Waiting
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 
 from crescando.errors import RefusedError
-from crescando.roles.client.tracking.completion import Completion
+from crescando.roles.client.tracking.records import Completion
 from crescando.routing.base import NotStable
 from crescando.routing.ecast.messages import ConfigState
 

@@ -36,20 +36,16 @@ from crescando.protocol.messages import Answered, Attach, BasicRefused, Inquired
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.roles.client.chunk_upload import Beside
 from crescando.roles.client.config_requests import Configurations
-from crescando.roles.client.liveness import Contact
-from crescando.roles.client.outcomes import GivenUp, Inquiries
+from crescando.roles.client.liveness import Contact, QuorumWatch, Reconnects
+from crescando.roles.client.outcomes import GivenUp, Inquiries, Receipts
 from crescando.roles.client.queue import Requests
-from crescando.roles.client.quorum import QuorumWatch
 from crescando.roles.client.reads.direct import DirectReads, basic_apart
 from crescando.roles.client.reads.replica import ANSWERS, no_session
-from crescando.roles.client.receipts import Receipts
-from crescando.roles.client.reconnects import Reconnects
-from crescando.roles.client.tracking.completion import Completion, Executed, Stable, Told
 from crescando.roles.client.tracking.in_flight import Coverage, InFlight
 from crescando.roles.client.tracking.in_flight_batches import Runs
 from crescando.roles.client.tracking.payload import Spread
 from crescando.roles.client.tracking.reassembly import Answer, Parts, answers_of
-from crescando.roles.client.tracking.records import Asked
+from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Told
 from crescando.roles.limits import ClientLimits
 from crescando.roles.storage.outbox import is_long
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent

@@ -14,11 +14,10 @@ from operator import attrgetter
 
 from crescando.protocol.requests import Alike
 from crescando.roles.client.reads.direct import DirectReads
-from crescando.roles.client.tracking.behind import Behind
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.in_flight_batches import WRITE, Run
 from crescando.roles.client.tracking.payload import Packing
-from crescando.roles.client.tracking.records import Asked, Waiting
+from crescando.roles.client.tracking.records import Asked, Behind, Waiting
 
 _ISOLATION = attrgetter("isolation")
 _LOAD = attrgetter("load")

@@ -39,8 +39,7 @@ from crescando.protocol.messages import (
 from crescando.protocol.migration import AskCopies, CopyHead, CopyUnknown, FetchParcels, Parcel
 from crescando.protocol.requests import Explanation
 from crescando.roles.limits import StorageLimits
-from crescando.roles.membership import Following, configure
-from crescando.roles.retirement import Retirement
+from crescando.roles.membership import Following, Retirement, configure
 from crescando.roles.storage.bulk.migration import Copies, Layout
 from crescando.roles.storage.bulk.migration_worker import Areas, TableChange
 from crescando.roles.storage.bulk.pins import Pins
@@ -49,10 +48,8 @@ from crescando.roles.storage.cycles import CopyWork, Executed, Execution, Questi
 from crescando.roles.storage.deliveries import Arrivals
 from crescando.roles.storage.leased_reads import NO_LEASE, Serving
 from crescando.roles.storage.reporting import Reporter
-from crescando.roles.storage.scheduler.backpressure import Memory
-from crescando.roles.storage.scheduler.budget import Mean
-from crescando.roles.storage.scheduler.load import Load
-from crescando.roles.storage.scheduler.restraint import Restraint
+from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
+from crescando.roles.storage.scheduler.budget import Load, Mean
 from crescando.routing.base import Config, ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, ReadRefused

@@ -29,8 +29,7 @@ from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.outcome_cache import Ledger
 from crescando.roles.storage.scheduler.admission import Admission
 from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, decode_together
-from crescando.roles.storage.scheduler.shapes import KnownShape, Shapes
+from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, KnownShape, Shapes, decode_together
 from crescando.routing.batch import Delivery
 from crescando.types import MessageKind, ProcessId, Scope
 

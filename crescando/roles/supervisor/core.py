@@ -24,8 +24,7 @@ from typing import Any, Generic, Protocol, TypeVar
 
 from crescando.process import Output, earliest
 from crescando.protocol.messages import Ping, Pong, Retire, Watch, Weighs
-from crescando.roles.membership import Following, configure
-from crescando.roles.retirement import Retirement
+from crescando.roles.membership import Following, Retirement, configure
 from crescando.roles.supervisor.balancing import Balancer, Balancing, BalancingPolicy
 from crescando.roles.supervisor.history import History
 from crescando.roles.supervisor.load_expiry import Configured, Orphans

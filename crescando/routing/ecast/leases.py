@@ -5,7 +5,7 @@ leader's ballot, a question that was put after the request had come; `reads` say
 why no other leader had had anything decided by then. So whoever holds the answer
 was a member when it asked, and nobody had been told of anything above the
 position that it names. No clock of a router has a part in that; the asker counts
-time from its own sending (`crescando.roles.storage.lease`). Requests that come together
+time from its own sending (`crescando.roles.storage.leased_reads`). Requests that come together
 share a question.
 """
 

@@ -23,7 +23,7 @@ from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
 from crescando.protocol.requests import Isolation, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.completion import Completion, one_by_one
+from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message

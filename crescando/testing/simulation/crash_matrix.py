@@ -34,8 +34,8 @@ from crescando.testing.simulation.elastic import (
     Aim,
     ElasticCluster,
     draw_transformation,
+    judge_elastic,
 )
-from crescando.testing.simulation.elastic_run import judge_elastic
 from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
 from crescando.testing.simulation.stages import STEPS
 

@@ -29,7 +29,7 @@ from crescando.protocol.pins import (
     Renew,
 )
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.completion import Completion
+from crescando.roles.client.tracking.records import Completion
 from crescando.routing.rubberband.messages import Pin
 from crescando.testing.checks.checkers import Violations, interpret
 from crescando.testing.checks.held import rows_in

@@ -24,11 +24,19 @@ from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import expand
 from crescando.engine.scan.match.matcher import Matcher
-from crescando.engine.scan.read.readers import Readers
+from crescando.engine.scan.read.collector import Readers
 from crescando.engine.scan.write.coalescing import Streak, Streaks
-from crescando.engine.scan.write.found import Found
 from crescando.engine.scan.write.inserts import Incoming
-from crescando.engine.scan.write.matches import NOTHING, Events, Part, by_group, chain, join_events, merge
+from crescando.engine.scan.write.matches import (
+    NOTHING,
+    Events,
+    Found,
+    Part,
+    by_group,
+    chain,
+    join_events,
+    merge,
+)
 from crescando.engine.scan.write.write_set import Images, Snapshots
 from crescando.engine.scan.write.writer import Writer
 from crescando.engine.statement.shape import Kind

@@ -28,16 +28,13 @@ from crescando.errors import ReadLostError, RefusedError
 from crescando.process import earliest
 from crescando.protocol.messages import BasicRefused, ReadBasic
 from crescando.roles.client.reads.config_cache import KnownLayout
-from crescando.roles.client.reads.retry import Patience
+from crescando.roles.client.reads.retry import AWAY, Patience, Standings
 from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S, PATIENCE_S_MAX, RETRY_S, RETRY_S_MAX
-from crescando.roles.client.reads.standing import AWAY, Standings
-from crescando.roles.client.tracking.behind import Behind
-from crescando.roles.client.tracking.completion import Completion, Executed, Stable
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import Runs
 from crescando.roles.client.tracking.payload import Packing, Spread
 from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Asked, Waiting
+from crescando.roles.client.tracking.records import Asked, Behind, Completion, Executed, Stable, Waiting
 from crescando.roles.limits import ClientLimits
 from crescando.routing.avoiding import best_routes, parts_of
 from crescando.routing.base import Config, Refusal

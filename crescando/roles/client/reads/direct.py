@@ -16,11 +16,9 @@ from crescando.protocol.messages import BasicRefused
 from crescando.roles.client.reads.basic import WORN_OUT, BasicReads, Turn
 from crescando.roles.client.reads.replica import ReplicaReads
 from crescando.roles.client.reads.snapshot import SnapshotReads
-from crescando.roles.client.tracking.behind import Behind
-from crescando.roles.client.tracking.completion import Completion, Executed, Stable
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Waiting
+from crescando.roles.client.tracking.records import Behind, Completion, Executed, Stable, Waiting
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config
 from crescando.routing.ecast.messages import ReadRefused

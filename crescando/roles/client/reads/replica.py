@@ -9,7 +9,7 @@ from crescando.errors import CrescandoError
 from crescando.protocol.messages import Explains, PinAnswered, Retires, Watched, Weighs
 from crescando.protocol.migration import CopiesTold
 from crescando.protocol.requests import Groups, Piece, ReadInParts
-from crescando.roles.client.tracking.completion import Completion
+from crescando.roles.client.tracking.records import Completion
 from crescando.types import Position, ProcessId
 
 Answer = CopiesTold | Explains | PinAnswered | Retires | Watched | Weighs

@@ -26,11 +26,9 @@ from crescando.engine.statement.shape import encode_call, encode_parameters, enc
 from crescando.process import earliest
 from crescando.protocol.requests import Piece, ReadAtOnce, Request
 from crescando.roles.client.reads.retry import Patience
-from crescando.roles.client.tracking.behind import Behind
-from crescando.roles.client.tracking.completion import Executed, Stable
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.reassembly import Answer, answers_of
-from crescando.roles.client.tracking.records import Waiting
+from crescando.roles.client.tracking.records import Behind, Executed, Stable, Waiting
 from crescando.routing.batch import HEADER_BYTES, Message, submission
 from crescando.routing.ecast.messages import Inject, ReadRefused
 from crescando.types import MessageKind, Position, ProcessId, Scope

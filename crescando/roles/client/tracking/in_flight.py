@@ -17,7 +17,7 @@ from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Count, Report
 from crescando.errors import ReadFailedError
 from crescando.protocol.requests import Groups, Piece, ReadInParts, ReadOutcome, Request, WriteOutcome
-from crescando.roles.client.tracking.completion import Completion
+from crescando.roles.client.tracking.records import Completion
 from crescando.scopes import subtract
 from crescando.types import KeyRange, Position, Scope
 

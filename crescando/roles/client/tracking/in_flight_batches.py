@@ -19,10 +19,9 @@ from crescando.engine.base import Rows
 from crescando.engine.write_results import Report, Written
 from crescando.process import earliest
 from crescando.protocol.requests import Block, ReadAtOnce, Request, WriteOutcome
-from crescando.roles.client.tracking.completion import Executed, Stable
 from crescando.roles.client.tracking.in_flight import Coverage, InFlight
 from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Waiting
+from crescando.roles.client.tracking.records import Executed, Stable, Waiting
 from crescando.routing.batch import I64, U64
 from crescando.types import Position, Scope
 

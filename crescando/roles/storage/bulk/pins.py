@@ -37,7 +37,7 @@ from crescando.protocol.pins import (
 )
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.pin_worker import Fetching, PinnedImages, PinsDone, PinWork, TakePin
-from crescando.roles.storage.scheduler.shapes import KnownShape
+from crescando.roles.storage.scheduler.decoding import KnownShape
 from crescando.routing.batch import Message
 from crescando.routing.rubberband.messages import Pin, decode_message
 from crescando.scopes import covers, merged

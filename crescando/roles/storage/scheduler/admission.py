@@ -24,8 +24,7 @@ from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, Bunch, Mixture
-from crescando.roles.storage.scheduler.budget import Costs
-from crescando.roles.storage.scheduler.load import Load
+from crescando.roles.storage.scheduler.budget import Costs, Load
 from crescando.types import ProcessId
 
 C = TypeVar("C")
