@@ -8,6 +8,7 @@ over a network and in the simulator.
 
 from __future__ import annotations
 
+from collections.abc import Callable
 from typing import Any, Protocol
 
 import msgspec
@@ -88,3 +89,27 @@ def earliest(*times_s: float | None) -> float | None:
         if time_s is not None and (first is None or time_s < first):
             first = time_s
     return first
+
+
+class Handle(Protocol):
+    """Something scheduled that can be called off."""
+
+    def cancel(self) -> None:
+        """Call it off."""
+        ...
+
+
+class Scheduler(Protocol):
+    """A clock, and callbacks on it, all in one thread of control."""
+
+    def now_s(self) -> float:
+        """Give monotonic seconds."""
+        ...
+
+    def call_soon(self, callback: Callable[[], None]) -> object:
+        """Call back after what is due now."""
+        ...
+
+    def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
+        """Call back at a time."""
+        ...

@@ -7,9 +7,11 @@ from typing import Any
 
 import pytest
 
+from crescando.client.futures.batch import Batch
+from crescando.client.futures.pending import Pending
 from crescando.composition.client_queue import Unsettled
 from crescando.errors import OperationError
-from crescando.protocol.requests import Batch, Pending, ReadInParts
+from crescando.protocol.requests import ReadInParts
 from crescando.roles.client.tracking.records import Executed
 from crescando.types import Position
 

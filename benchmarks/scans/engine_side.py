@@ -32,10 +32,11 @@ from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import take_in
 from crescando.client.execution.inserts import load_requests
 from crescando.engine.base import Results, Rows
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.plan import make_plan
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.operations import Entry, Operations
-from crescando.engine.statement.shape import PHYSICAL, Column, Kind, Operation, Shape
+from crescando.engine.statement.shape import Column, Kind, Operation, Shape
 from crescando.runtime.scan_threads import Team
 from crescando.schema import DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId, Scope

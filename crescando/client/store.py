@@ -30,6 +30,7 @@ from crescando.client.bulk.tickets import (
 )
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
+from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ControlHandle, TransactionHandle, WriteHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
@@ -38,7 +39,6 @@ from crescando.client.table import Table
 from crescando.client.transaction import Transaction
 from crescando.errors import SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
-from crescando.protocol.requests import Backend
 from crescando.schema import Partition, TableSchema
 from crescando.types import LoadId
 

@@ -17,6 +17,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any, Protocol, TypeVar
 
+from crescando.client.futures.batch import Batch, Failed
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.composition.client_queue import Submitted, Unsettled
 from crescando.engine.statement.shape import encode_parameters
@@ -28,18 +30,10 @@ from crescando.errors import (
     OperationError,
     UnknownTableError,
 )
+from crescando.process import Handle
 from crescando.protocol.messages import AskPinned, Explain, ReadReplica
 from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
-from crescando.protocol.requests import (
-    Batch,
-    Explanation,
-    Failed,
-    LoadBegin,
-    Pending,
-    ReadOutcome,
-    Request,
-    WriteOutcome,
-)
+from crescando.protocol.requests import Explanation, LoadBegin, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Waiting, n_requests
 from crescando.routing.ecast.messages import ConfigState
@@ -57,7 +51,7 @@ from crescando.routing.rubberband.messages import (
     encode_message,
 )
 from crescando.runtime.loop import LoopThread
-from crescando.runtime.pump import Handle, Pump
+from crescando.runtime.pump import Pump
 from crescando.schema import TableSchema
 from crescando.transport.base import Transport
 from crescando.types import KeyRange, LoadId, ProcessId

@@ -15,9 +15,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import Texts, offsets_of
-from crescando.engine.statement.shape import PHYSICAL, Column, Kind, Shape
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType

@@ -16,20 +16,12 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.base import Piece
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.constants import is_single
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
-from crescando.engine.statement.shape import (
-    PHYSICAL,
-    Apply,
-    Column,
-    ColumnRef,
-    Kind,
-    Parameter,
-    Shape,
-    Term,
-)
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.errors import (
     InvariantError,
     KeyUpdateError,

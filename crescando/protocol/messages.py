@@ -10,7 +10,7 @@ from typing import Annotated
 
 import msgspec
 
-from crescando.engine.base import Failed
+from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
 from crescando.protocol.pins import PinAnswer, PinQuestion
 from crescando.protocol.requests import Explanation
@@ -233,3 +233,15 @@ class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
     sent_s: float
     is_full: bool = False
     """Whether a storage process holds more than its watermark allows."""
+
+
+LONG_BYTES = 1 << 20
+"""Results that weigh less are sent at once, unless they are a part of something longer."""
+
+
+def is_long(results: Results) -> bool:
+    """Say whether results are a piece that the client says it has taken."""
+    answers: list[Rows | Partials] = [*results.rows, *results.partials]
+    if any(answer.part or answer.has_more for answer in answers):
+        return True
+    return bool(answers) and results.n_bytes > LONG_BYTES

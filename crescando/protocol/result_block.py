@@ -13,7 +13,7 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.columns import python_values
+from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.types import Scope
 

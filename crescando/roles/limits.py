@@ -5,8 +5,13 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from crescando.protocol.requests import REQUEST_BYTES_MAX
-from crescando.roles.storage.scheduler.backpressure import UNLIMITED
-from crescando.roles.storage.scheduler.budget import CYCLE_S
+
+UNLIMITED = 1 << 62
+"""More than there is."""
+
+
+CYCLE_S = 0.010
+"""What a cycle is to take if nobody says otherwise; what is known to take no longer may be tried."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from typing import TypeVar
 
 from crescando.errors import ClosedError, DeadlineError
-from crescando.runtime.pump import Handle
+from crescando.process import Handle
 
 T = TypeVar("T")
 

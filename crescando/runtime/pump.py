@@ -11,38 +11,14 @@ import logging
 import math
 import traceback
 from collections.abc import Callable, Iterable
-from typing import Any, Protocol
+from typing import Any
 
 from crescando.errors import CrescandoError, RemoteProtocolError
-from crescando.process import Output, ProcessCore
+from crescando.process import Handle, Output, ProcessCore, Scheduler
 from crescando.transport.base import Channel, Transport
 from crescando.types import ProcessId
 
 logger = logging.getLogger(__name__)
-
-
-class Handle(Protocol):
-    """Something scheduled that can be called off."""
-
-    def cancel(self) -> None:
-        """Call it off."""
-        ...
-
-
-class Scheduler(Protocol):
-    """A clock, and callbacks on it, all in one thread of control."""
-
-    def now_s(self) -> float:
-        """Give monotonic seconds."""
-        ...
-
-    def call_soon(self, callback: Callable[[], None]) -> object:
-        """Call back after what is due now."""
-        ...
-
-    def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
-        """Call back at a time."""
-        ...
 
 
 class Pump:

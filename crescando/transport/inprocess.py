@@ -10,7 +10,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.runtime.pump import Scheduler
+from crescando.process import Scheduler
 from crescando.transport.base import QUEUE_BYTES, Channel, Endpoint, Transport, weight_of
 from crescando.types import ProcessId
 

@@ -14,6 +14,8 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
+from crescando.client.futures.batch import Batch, Failed
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.engine.base import Results
 from crescando.engine.scan.engine import ScanEngine
@@ -30,11 +32,8 @@ from crescando.engine.validate import validate_parameters, validate_shape
 from crescando.errors import ClosedError, ReadCancelledError, ReadFailedError, RefusedError
 from crescando.protocol.requests import (
     REQUEST_BYTES_MAX,
-    Batch,
     Explanation,
-    Failed,
     Groups,
-    Pending,
     Piece,
     ReadInParts,
     Request,

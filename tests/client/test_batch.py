@@ -12,10 +12,11 @@ import pytest
 
 import crescando
 from crescando.client.futures import slices as stretches
-from crescando.client.futures.batch import spans_of
+from crescando.client.futures.batch import Batch, spans_of
+from crescando.client.futures.pending import Pending
 from crescando.client.store import Session
 from crescando.errors import ClosedError, LostError, RefusedError
-from crescando.protocol.requests import Batch, Pending, ReadInParts, SchemaChanged, WriteOutcome
+from crescando.protocol.requests import ReadInParts, SchemaChanged, WriteOutcome
 from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS

@@ -10,7 +10,8 @@ import pytest
 
 from crescando.client.bulk.chunks import Chunks
 from crescando.client.data.inference import schema_from
-from crescando.engine.statement.shape import PHYSICAL, Kind, Shape, decode_parameters
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.statement.shape import Kind, Shape, decode_parameters
 
 
 @pytest.mark.parametrize("n_batches", [1, 2, 7])

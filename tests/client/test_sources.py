@@ -14,9 +14,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from crescando.client.data.columns import python_values
 from crescando.client.data.inference import schema_from
 from crescando.client.data.intake import take_in
+from crescando.engine.expressions.python_values import python_values
 from crescando.errors import SpecError, TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.test_intake import Stream

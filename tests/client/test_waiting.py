@@ -16,10 +16,10 @@ from crescando.client.binder.fast_bind import quick_fill
 from crescando.client.expressions.expression import Placeholder
 from crescando.client.expressions.parameters import Slot, bindings, fill
 from crescando.client.futures.eventloop import LoopWaits, waits_here
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise, Waitable
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.errors import DeadlineError, RefusedError
-from crescando.protocol.requests import Pending
 from crescando.schema import DataType
 
 

@@ -9,8 +9,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.frame_of_reference import Narrowed
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.engine.storage.segment import Segment
 from crescando.schema import DataType
 

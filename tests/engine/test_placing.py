@@ -7,9 +7,10 @@ from typing import Any
 import numpy as np
 import pytest
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.kernels import texts as plain
 from crescando.engine.statement.partition import placing, ring_positions
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from tests.engine.compiled import compiled_module

@@ -15,9 +15,9 @@ import pytest
 
 import crescando
 from crescando import agg
-from crescando.client.data.columns import python_values
 from crescando.client.data.intake import take_in
 from crescando.demo.flights import DATA_FILE, DISTRIBUTION, KEY
+from crescando.engine.expressions.python_values import python_values
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType, TableSchema
 

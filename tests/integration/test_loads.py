@@ -14,6 +14,7 @@ import pytest
 import crescando
 from crescando import ColumnDef, DataType, LoadOutcome, LoadTicket, PartReceipt, TableSchema, col
 from crescando.certificates import Authority
+from crescando.client.futures.pending import Pending
 from crescando.cluster.embedded import Cluster
 from crescando.engine.statement.shape import Kind, Shape
 from crescando.errors import (
@@ -27,7 +28,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.protocol.loads import ChunkOrder, encode_chunk
-from crescando.protocol.requests import Pending, Request
+from crescando.protocol.requests import Request
 from crescando.routing.rubberband.messages import CloseLoad, CommitLoad, Winner
 from crescando.types import FULL_RING
 from tests.integration.test_failures import wait_for

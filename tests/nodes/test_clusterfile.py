@@ -9,7 +9,7 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
-from crescando.roles.storage.scheduler.budget import CYCLE_S
+from crescando.roles.limits import CYCLE_S
 from crescando.transport.addresses import parse_address
 from crescando.transport.handshake import SocketLimits
 

@@ -8,9 +8,10 @@ import numpy as np
 from crescando.engine.base import Failed, Results, Rows
 from crescando.engine.statement.shape import Column
 from crescando.engine.write_results import Written
+from crescando.protocol.messages import LONG_BYTES
 from crescando.protocol.requests import Piece
 from crescando.roles.client.tracking.reassembly import Parts, answers_of
-from crescando.roles.storage.outbox import LONG_BYTES, PIECES_OPEN_MAX, Outbox
+from crescando.roles.storage.outbox import PIECES_OPEN_MAX, Outbox
 from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
 

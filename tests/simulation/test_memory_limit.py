@@ -6,7 +6,8 @@ import pytest
 
 from crescando.engine.scan.match.matcher import BLOCK_ROWS
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
-from crescando.roles.storage.scheduler.backpressure import UNLIMITED, Memory
+from crescando.roles.limits import UNLIMITED
+from crescando.roles.storage.scheduler.backpressure import Memory
 from crescando.roles.supervisor.core import Super
 from crescando.spec import ClusterSpec
 from crescando.types import FULL_RING, ProcessId

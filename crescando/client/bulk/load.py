@@ -22,6 +22,7 @@ from crescando.client.bulk.tickets import REPEAT, LoadOutcome, LoadTicket, PartR
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import StepsHandle
 from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
 from crescando.engine.statement.load_steps import ATTEMPT_MAX, LoadCount
 from crescando.engine.statement.shape import Kind, Shape
@@ -39,15 +40,7 @@ from crescando.errors import (
     RowsRejectedError,
     StatementError,
 )
-from crescando.protocol.requests import (
-    LOAD_REPEAT,
-    LoadEnd,
-    Pending,
-    Request,
-    StagedChunk,
-    WriteOutcome,
-    load_digest,
-)
+from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 

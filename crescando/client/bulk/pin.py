@@ -21,9 +21,10 @@ from crescando.client.binder.template import Params, Prepared
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.futures.waiting import Steps, checked_timeout, wait
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.aggregate import column_bytes
 from crescando.engine.statement.ranges import intersect
-from crescando.engine.statement.shape import PHYSICAL, Column, Shape, encode_parameters
+from crescando.engine.statement.shape import Column, Shape, encode_parameters
 from crescando.errors import (
     CrescandoError,
     DeadlineError,

@@ -16,13 +16,14 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.client.data.constant import INTEGER_RANGE, fit, normalise, python_value
+from crescando.client.data.constant import INTEGER_RANGE, fit, normalise
 from crescando.client.data.decimals import rescaled
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
 
@@ -40,7 +41,6 @@ _EXACT_TYPES: dict[DataType, type] = {
     DataType.BYTES: bytes,
 }
 
-_TEMPORAL = (DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
 
 _NO_YEAR = "is outside the years 1 to 9999"
 
@@ -361,20 +361,6 @@ def checked(column: Column, definition: ColumnDef) -> Column:
         row = int(column.valid.argmin())
         raise TypeMismatchError(f"column {definition.name!r} is not nullable; row {row} has NULL")
     return column
-
-
-def python_values(column: Column) -> list[Any]:
-    """Give a column's values as Python has them: None, bool, int, float, Decimal, str, date or datetime."""
-    if not (column.type.is_decimal or column.type in _TEMPORAL):
-        return column.to_list()
-    # Instants and prices repeat more often than not; each distinct one is built once.
-    distinct, inverse = np.unique(column.values, return_inverse=True)
-    built = [python_value(column.type, value) for value in distinct.tolist()]
-    values: list[Any] = [built[index] for index in inverse.tolist()]
-    if column.valid is not None:
-        for row in np.flatnonzero(~column.valid).tolist():
-            values[row] = None
-    return values
 
 
 class Deal(NamedTuple):

@@ -19,6 +19,7 @@ from fractions import Fraction
 import numpy as np
 
 from crescando.engine.columns.scaled import UNITS_MAX
+from crescando.engine.expressions.python_values import EPOCH, EPOCH_NTZ
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Scalar
 from crescando.errors import TypeMismatchError
@@ -38,11 +39,7 @@ INTEGER_BITS_MAX = 4_096
 _WIDE = decimal.Context(prec=2 * DIGITS_READ_MAX)
 """Holds every Decimal that is read, and every number of a text, whose length is bounded too."""
 
-_EXACT = decimal.Context(prec=28)
-"""Of our own, since the caller may have set another precision for the thread."""
 
-EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
-_EPOCH_NTZ = EPOCH.replace(tzinfo=None)
 _EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
 _MICROSECOND = dt.timedelta(microseconds=1)
 
@@ -315,7 +312,7 @@ def physical(value: Constant) -> Scalar:
     if isinstance(value, decimal.Decimal):
         return units_of(value, scale_of(value))
     if isinstance(value, dt.datetime):
-        return (value - (_EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
+        return (value - (EPOCH_NTZ if value.tzinfo is None else EPOCH)) // _MICROSECOND
     if isinstance(value, dt.date):
         return value.toordinal() - _EPOCH_DAY
     if isinstance(value, UuidString):
@@ -524,17 +521,3 @@ def conversion_hint(value: Constant, kind: DataType) -> str:
     if kind is DataType.STRING:
         return "; pass str(value)"
     return ""
-
-
-def python_value(kind: DataType, value: Scalar) -> object:
-    """Give a physical value as Python has it: dates, timestamps in UTC, and decimals."""
-    if value is None:
-        return None
-    if kind is DataType.DATE:
-        return EPOCH.date() + dt.timedelta(days=value)  # type: ignore[arg-type]
-    if kind.is_timestamp:
-        epoch = EPOCH if kind is DataType.TIMESTAMP else _EPOCH_NTZ
-        return epoch + dt.timedelta(microseconds=value)  # type: ignore[arg-type]
-    if kind.is_decimal:
-        return decimal.Decimal(value).scaleb(-kind.scale, _EXACT)  # type: ignore[arg-type]
-    return value

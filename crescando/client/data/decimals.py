@@ -12,9 +12,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import floor_to, grow_to
 from crescando.engine.expressions.decimals import beyond, write
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, ColumnDef
 

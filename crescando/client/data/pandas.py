@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.client.data.columns import python_values
+from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 

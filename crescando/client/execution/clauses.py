@@ -26,8 +26,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.expressions.values import Value, from_column, to_column
-from crescando.engine.scan.read.rowset import sort_keys
+from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column, Term
 from crescando.errors import ReadFailedError

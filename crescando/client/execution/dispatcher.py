@@ -28,14 +28,16 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from crescando.client.execution.backend import Backend
 from crescando.client.execution.merge import Resent
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.batch import Batch
+from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import stretches
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Steps
 from crescando.errors import ClosedError, RefusedError, StatementError, UnknownTableError
-from crescando.protocol.requests import Backend, Pending, Request, SchemaChanged
+from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
 PER_LEASE = 3

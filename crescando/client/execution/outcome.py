@@ -11,9 +11,10 @@ import numpy as np
 
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import unite
-from crescando.client.data.constant import python_value
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.expressions.python_values import python_value
 from crescando.engine.returning import RETURNED_MAX
-from crescando.engine.statement.shape import PHYSICAL, Column, Returned
+from crescando.engine.statement.shape import Column, Returned
 from crescando.engine.write_results import Count, Rejection
 from crescando.errors import ReturnedLostError
 from crescando.protocol.requests import WriteOutcome

@@ -15,9 +15,10 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import Any, Protocol
 
+from crescando.client.execution.backend import Backend
 from crescando.client.futures.waiting import Steps, wait
 from crescando.errors import ClosedError
-from crescando.protocol.requests import Backend, WriteOutcome
+from crescando.protocol.requests import WriteOutcome
 
 POLL_S = 0.05
 """Interval at which discarded writes are checked while any of them is in flight."""

@@ -16,10 +16,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Packed
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.kernels.coding import NO_MASK
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 
 Numbers = NDArray[Any]

@@ -20,13 +20,14 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.decimals import write
 from crescando.engine.expressions.distinct import best_rows, factorise, words
 from crescando.engine.expressions.values import Value, concatenate, from_column, one_zero, to_column
 from crescando.engine.statement.functions import aggregate_type
-from crescando.engine.statement.shape import PHYSICAL, Aggregate, Column
+from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
 

@@ -12,10 +12,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.decimals import digit_errors, from_decimal, to_decimal
 from crescando.engine.expressions.values import Errors, Value, raised, with_raised
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 
 

@@ -15,12 +15,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.expressions.decimals import beyond
 from crescando.engine.expressions.values import Value, concatenate, from_column, interned
 from crescando.engine.statement.operations import Operations
-from crescando.engine.statement.shape import PHYSICAL, Column, Parameter
+from crescando.engine.statement.shape import Column, Parameter
 from crescando.errors import TypeMismatchError
 from crescando.schema import DataType
 

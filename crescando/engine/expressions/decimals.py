@@ -17,6 +17,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import (
     POWERS,
     UNITS_MAX,
@@ -30,7 +31,6 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.arithmetic import Raised, add, divide, merge_causes, multiply, subtract
 from crescando.engine.expressions.values import Errors, Value, raised
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 
 Array = NDArray[Any]

@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Pool, unify_equality, unify_order
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as moments
 from crescando.engine.expressions import decimals
@@ -45,7 +46,7 @@ from crescando.engine.expressions.values import (
     stretched,
 )
 from crescando.engine.statement.functions import EXTRACT_FIELDS, TRUNC_UNITS, Cause
-from crescando.engine.statement.shape import PHYSICAL, Apply, ColumnRef, Parameter, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import DataType
 
 BOOL = DataType.BOOL

@@ -16,7 +16,6 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Parameter
-from crescando.engine.storage.segment import Block
 
 
 class Source(Protocol):
@@ -32,10 +31,22 @@ class Source(Protocol):
         ...
 
 
+class Gathering:
+    """A source that can decode selected rows without decoding the whole column."""
+
+    __slots__ = ()
+
+    def take(self, column_id: int, rows: I64) -> Value:
+        """Return some rows of one column."""
+        raise NotImplementedError
+
+
 def taken(source: Source, column_id: int, rows: I64) -> Value:
     """Give one column of some rows of a source."""
     # A segment's values may have to be worked out, all of which would take longer.
-    return source.take(column_id, rows) if isinstance(source, Block) else source.column(column_id).take(rows)
+    return (
+        source.take(column_id, rows) if isinstance(source, Gathering) else source.column(column_id).take(rows)
+    )
 
 
 class Selection:

@@ -13,11 +13,11 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.strings import like_matcher
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.functions import TEXT_MAX, Cause
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 
 _matcher = lru_cache(maxsize=64)(like_matcher)

@@ -16,13 +16,13 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.expressions.decimals import read, write
 from crescando.engine.expressions.values import Errors, distinct_codes, raised
 from crescando.engine.statement.functions import TEXT_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 
 Array = NDArray[Any]

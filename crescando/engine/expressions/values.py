@@ -17,10 +17,11 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, order_keys
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
 
 Errors = NDArray[np.uint8]
@@ -273,3 +274,13 @@ def empty(kind: DataType) -> Value:
     """Give a value of no rows."""
     pool = new_pool(kind) if kind.is_textual else None
     return Value(kind, np.zeros(0, PHYSICAL[kind]), None, None, pool)
+
+
+def sort_keys(value: Value, *, is_descending: bool) -> list[I64]:
+    """Give integers that order rows exactly, most significant first; NULL first ascending."""
+    keys = value.keys().astype(np.int64, copy=False)
+    if value.valid is None:
+        return [~keys if is_descending else keys]
+    valid = value.valid.astype(np.int64)
+    keys = np.where(value.valid, keys, np.int64(0))
+    return [~valid, ~keys] if is_descending else [valid, keys]

@@ -10,8 +10,8 @@ from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.pieces import VALUE_BYTES
 from crescando.engine.kv.table import KvTable, ReadError
+from crescando.engine.pinned_reads import NOBODY, check_pinned_read, strip_of
 from crescando.engine.plan import Plan
-from crescando.engine.scan.bulk.pinned import NOBODY, check_pinned_read, strip_of
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.errors import StatementError
 from crescando.schema import TableSchema

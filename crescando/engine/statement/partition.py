@@ -21,10 +21,11 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.derived_positions import Placing
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.kernels.texts import mix
-from crescando.engine.statement.shape import PHYSICAL, Column, Scalar
+from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError
 from crescando.schema import PARTITION_VERSION, DataType, HashPartition, RangePartition, TableSchema
 from crescando.types import RING_MAX

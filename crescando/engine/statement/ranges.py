@@ -16,8 +16,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.statement.partition import positions_of, spread_position
-from crescando.engine.statement.shape import PHYSICAL, Apply, ColumnRef, Parameter, Scalar, Term
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
 from crescando.schema import DataType, RangePartition, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 

@@ -18,8 +18,9 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import NO_TEXTS, Texts
-from crescando.schema import DECIMALS, DataType
+from crescando.schema import DataType
 from crescando.types import ProcessId, Scope
 
 if TYPE_CHECKING:
@@ -284,27 +285,6 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
             for index in np.flatnonzero(~self.valid).tolist():
                 values[index] = None
         return values
-
-
-PHYSICAL: dict[DataType, np.dtype[Any]] = {
-    DataType.BOOL: np.dtype(np.bool_),
-    DataType.INT8: np.dtype(np.int8),
-    DataType.INT16: np.dtype(np.int16),
-    DataType.INT32: np.dtype(np.int32),
-    DataType.INT64: np.dtype(np.int64),
-    DataType.FLOAT32: np.dtype(np.float32),
-    DataType.FLOAT64: np.dtype(np.float64),
-    DataType.STRING: np.dtype(np.int32),
-    DataType.BYTES: np.dtype(np.int32),
-    DataType.DATE: np.dtype(np.int32),
-    DataType.TIMESTAMP: np.dtype(np.int64),
-    DataType.TIMESTAMP_NTZ: np.dtype(np.int64),
-    **{kind: np.dtype(np.int32 if kind.precision <= 9 else np.int64) for kind in DECIMALS},
-}
-"""How each type's values lie in memory.
-
-Strings and bytes: as dictionary codes; decimals: in units of their scale.
-"""
 
 
 class Operation(msgspec.Struct, frozen=True, gc=False):

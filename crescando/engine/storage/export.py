@@ -16,10 +16,11 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Lane, Packed
 from crescando.engine.columns.frame_of_reference import Narrowed
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Stored
 from crescando.engine.storage.segment_set import Holding
 from crescando.engine.storage.table import Hidden, Table

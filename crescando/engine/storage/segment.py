@@ -16,13 +16,14 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.derived_positions import Placed, Placing
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Bits, Lane, Packed, lane_parts
 from crescando.engine.columns.frame_of_reference import Narrowed, can_narrow, narrow, unknown
 from crescando.engine.columns.sequential_codes import Counted
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.frame import Gathering
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.arcs import lie_in
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.schema import DataType
 from crescando.types import Scope
 
@@ -399,7 +400,7 @@ class Segment(Stored):
         return target
 
 
-class Block:
+class Block(Gathering):
     """Consecutive rows of a segment, as a source of columns (see `engine.expressions.frame`)."""
 
     __slots__ = ("_kept", "pools", "segment", "start", "stop", "types")

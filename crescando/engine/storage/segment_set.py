@@ -17,10 +17,10 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.derived_positions import Placing
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.arcs import NONE, WHOLE, arc_of, cover_arc
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from crescando.types import KeyRange, Scope

@@ -32,7 +32,7 @@ from crescando.errors import (
 )
 from crescando.process import Output, earliest
 from crescando.protocol.loads import Brought, Lack, StagedTold
-from crescando.protocol.messages import Answered, Attach, BasicRefused, Inquired, Ping, Pong, Taken
+from crescando.protocol.messages import Answered, Attach, BasicRefused, Inquired, Ping, Pong, Taken, is_long
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.roles.client.chunk_upload import Beside
 from crescando.roles.client.config_requests import Configurations
@@ -47,7 +47,6 @@ from crescando.roles.client.tracking.payload import Spread
 from crescando.roles.client.tracking.reassembly import Answer, Parts, answers_of
 from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Told
 from crescando.roles.limits import ClientLimits
-from crescando.roles.storage.outbox import is_long
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Message, submission
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Quorum, ReadRefused, Welcome

@@ -15,9 +15,7 @@ from collections.abc import Container
 import msgspec
 
 from crescando.engine.base import Failed, Partials, Results, Rows
-
-LONG_BYTES = 1 << 20
-"""Results that weigh less are sent at once, unless they are a part of something longer."""
+from crescando.protocol.messages import is_long
 
 PIECES_OPEN_MAX = 4
 """Pieces that may be on their way to one client: it works on one while others come."""
@@ -119,14 +117,6 @@ def _refused(results: Results, why: str) -> Results:
         )
     ]
     return msgspec.structs.replace(results, rows=(), partials=(), failed=(*results.failed, *failed))
-
-
-def is_long(results: Results) -> bool:
-    """Say whether results are a piece that the client says it has taken."""
-    answers: list[Rows | Partials] = [*results.rows, *results.partials]
-    if any(answer.part or answer.has_more for answer in answers):
-        return True
-    return bool(answers) and results.n_bytes > LONG_BYTES
 
 
 def n_outcomes(results: Results) -> int:

@@ -13,10 +13,10 @@ import msgspec
 
 from crescando.engine.base import Failed, Results
 from crescando.engine.write_results import Written
-from crescando.protocol.messages import Answered, Attach, Inquire, Taken
+from crescando.protocol.messages import Answered, Attach, Inquire, Taken, is_long
 from crescando.protocol.migration import Outcomes
 from crescando.roles.limits import StorageLimits
-from crescando.roles.storage.outbox import Outbox, is_long, n_outcomes, numbers_of
+from crescando.roles.storage.outbox import Outbox, n_outcomes, numbers_of
 from crescando.roles.storage.outcome_cache import SLICE, SLICE_BYTES, Ledger, Ledgers
 from crescando.types import ProcessId, Scope
 

@@ -17,64 +17,30 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.base import ReadFault, Rows, Strips
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
+from crescando.engine.pinned_reads import NOBODY, check_pinned_read
 from crescando.engine.plan import Plan
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.matcher import Matcher
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.statement.arcs import NONE, PART, cover_arc, lie_in
 from crescando.engine.statement.operations import by_shape
-from crescando.engine.statement.shape import PHYSICAL, ColumnRef, Kind, Operation, Shape
+from crescando.engine.statement.shape import ColumnRef, Operation, Shape
 from crescando.engine.storage.segment import Block, Segment, Still
 from crescando.engine.storage.table import Table
-from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
-from crescando.types import KeyRange, ProcessId, Scope
+from crescando.types import KeyRange, Scope
 
 LOOK_ROWS = 1 << 16
 """Rows that one step looks at."""
 
-NOBODY = ProcessId("", "")
 
 Planner = Callable[[Shape, Table], Plan | Exception]
-
-
-def check_pinned_read(
-    shape: Shape,
-    parameters: tuple[Any, ...],
-    schema: TableSchema,
-    plan: Plan | Exception,
-    key_range: KeyRange,
-    n_strips: int,
-) -> Plan:
-    """Give the plan of a read that can be given strip by strip.
-
-    Raises
-    ------
-    StatementError
-        If it cannot.
-    """
-    if isinstance(plan, Exception):
-        raise StatementError(str(plan))
-    try:
-        validate_parameters(shape, schema, parameters)
-    except StaleShape as fault:
-        raise StatementError(str(fault)) from fault
-    if shape.kind is not Kind.READ or shape.is_grouped or shape.limit is not None:
-        raise StatementError("of a pinned table rows are read, without groups, aggregates, order and limit")
-    if not 0 <= key_range.low <= key_range.high or not 0 < n_strips <= key_range.high - key_range.low + 1:
-        raise StatementError(f"{key_range} is no range of {n_strips} strips")
-    return plan
-
-
-def strip_of(position: int, key_range: KeyRange, n_strips: int) -> int:
-    """Give in which strip of a range a position lies."""
-    width = -(-(key_range.high - key_range.low + 1) // n_strips)
-    return (position - key_range.low) // width
 
 
 class ScanPin:

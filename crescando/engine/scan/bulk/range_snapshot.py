@@ -17,11 +17,12 @@ import numpy as np
 
 from crescando.engine.base import Piece
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.scan.write.inserts import own
 from crescando.engine.statement.load_steps import LoadRecords
-from crescando.engine.statement.shape import PHYSICAL, Column
+from crescando.engine.statement.shape import Column
 from crescando.engine.storage.export import Extract, extract, gather
 from crescando.engine.storage.segment import Still
 from crescando.engine.storage.segment_set import Holding

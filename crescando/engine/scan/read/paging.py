@@ -14,9 +14,9 @@ from itertools import pairwise
 
 import numpy as np
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.shape import PHYSICAL
 
 PIECE_BYTES = 8 << 20
 """About what one piece weighs: enough to be carried well, little enough to let others between."""

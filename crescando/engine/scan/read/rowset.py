@@ -23,12 +23,13 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Lane, Packed
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
-from crescando.engine.expressions.values import Value, as_integers, concatenate
+from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
 from crescando.engine.parallel import IN_TURN, Workers, worth
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX
-from crescando.engine.statement.shape import PHYSICAL, ColumnRef, Sort, Term
+from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14
@@ -365,16 +366,6 @@ class TopRows(AllRows):
         if key.valid is not None:
             keys = np.where(key.valid, keys, np.int64(KEY_MIN))
         return ~keys if self._order and self._order[0].is_descending else keys
-
-
-def sort_keys(value: Value, *, is_descending: bool) -> list[I64]:
-    """Give integers that order rows exactly, most significant first; NULL first ascending."""
-    keys = value.keys().astype(np.int64, copy=False)
-    if value.valid is None:
-        return [~keys if is_descending else keys]
-    valid = value.valid.astype(np.int64)
-    keys = np.where(value.valid, keys, np.int64(0))
-    return [~valid, ~keys] if is_descending else [valid, keys]
 
 
 def _ranks(operations: I64) -> I64:

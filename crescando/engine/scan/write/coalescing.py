@@ -20,6 +20,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.decimals import beyond
 from crescando.engine.expressions.evaluate import evaluate
@@ -34,7 +35,7 @@ from crescando.engine.scan.write.matches import NOTHING, Events, by_group
 from crescando.engine.scan.write.write_set import Images
 from crescando.engine.scan.write.writer import Writer
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.shape import PHYSICAL, Apply, Assignment, ColumnRef, Kind, Parameter
+from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Kind, Parameter
 from crescando.engine.storage.table import Table
 from crescando.schema import DataType
 

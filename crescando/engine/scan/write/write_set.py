@@ -16,9 +16,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value
-from crescando.engine.statement.shape import PHYSICAL
 from crescando.engine.storage.segment import Block, Segment
 from crescando.engine.storage.table import Table
 

@@ -13,6 +13,8 @@ confirmed while it is kept busy would be taken for one that does not get on, and
 
 from __future__ import annotations
 
+from crescando.roles.limits import UNLIMITED
+
 HOLD_S = 0.5
 """How long confirmations are withheld at a time; far below what routers call a lag."""
 
@@ -50,10 +52,6 @@ class Restraint:
             return False
         self.wake_at_s = self._until_s
         return True
-
-
-UNLIMITED = 1 << 62
-"""More than there is."""
 
 
 class Memory:
