@@ -49,7 +49,7 @@ cold-start: $(READY)
 # Every interleaving of the small scopes, deeper than the tests go; some ten minutes and 1.5 GB.
 .PHONY: exhaustive-scopes
 exhaustive-scopes: $(READY)
-	$(BIN)/python -m tests.simulation.deeper_scopes
+	$(BIN)/python -m tests.testing.modelcheck.deeper_scopes
 
 # Real processes over TLS that are killed, stopped and cut off while the ring changes; 25 loops take some 18 minutes.
 .PHONY: torture
@@ -70,7 +70,7 @@ soak-elastic: $(READY)
 
 ELASTIC_SEEDS ?= 2000
 soak-elastic-seeds: $(READY)
-	CRESCANDO_ELASTIC_SEEDS=$(ELASTIC_SEEDS) $(BIN)/python -m pytest -q -n 2 --dist loadgroup tests/simulation -k elastic
+	CRESCANDO_ELASTIC_SEEDS=$(ELASTIC_SEEDS) $(BIN)/python -m pytest -q -n 2 --dist loadgroup tests/testing/simulation -k elastic
 
 # The ordering path beside its peers; BENCH=--quick takes four minutes instead of twenty-five.
 BENCH ?=
@@ -145,8 +145,8 @@ test-oldest: $(BIN)/uv
 	build/oldest/bin/python -m crescando.warming
 	build/oldest/bin/python -m pytest -q -n 2 --dist loadgroup $(OLDEST_TESTS)
 
-OLDEST_TESTS ?= tests/client tests/sql tests/cli tests/integration/test_embedded.py tests/integration/test_loads.py \
-	tests/engine/test_kernels.py tests/engine/test_evaluator.py tests/transport/test_wire.py \
+OLDEST_TESTS ?= tests/client tests/client/expressions tests/cli tests/cluster/test_embedded.py tests/cluster/test_loads.py \
+	tests/engine/kernels/test_kernels.py tests/engine/expressions/test_fused.py tests/protocol/test_codec.py \
 	tests/transport/test_sockets.py tests/spark/test_read.py
 
 # Keeps the current pins where possible; UPGRADE=--upgrade takes the newest versions.

@@ -41,7 +41,7 @@ from crescando.transport.handshake import (
 from crescando.transport.link import Dial, Link
 from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
-from tests.transport.test_wire import ENCODED, MESSAGES
+from tests.protocol.test_codec import ENCODED, MESSAGES
 
 SLOW_S = 1.0
 GROWTH_BYTES = 64 << 20

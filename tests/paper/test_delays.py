@@ -10,7 +10,7 @@ from crescando.spec import ClusterSpec
 from crescando.testing.harness.factories import Factories
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
-from tests.simulation.runs import small_engine
+from tests.testing.simulation.runs import small_engine
 
 DELAY_S = 0.01
 

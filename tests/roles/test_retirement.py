@@ -6,7 +6,7 @@ from crescando.protocol.messages import Retire, Retires
 from crescando.routing.base import ExpelledEvent, NotStable, StableEvent
 from crescando.routing.rubberband import Join, Leave
 from tests.roles.stage import sent
-from tests.roles.test_super import CLIENT, CONFIG, ME, Watch
+from tests.roles.supervisor.test_core import CLIENT, CONFIG, ME, Watch
 from tests.routing.worlds import OUTSIDER
 
 

@@ -15,7 +15,7 @@ from crescando.routing import packed
 from crescando.routing.batch import Delivery, Submission, fault_of, offsets_of
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Inject, Route
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
-from tests.transport.test_wire import BALLOT, same
+from tests.protocol.test_codec import BALLOT, same
 
 CLIENT = ProcessId("client", "c1", 2)
 COLUMNS = "kind", "table", "replica_offset", "range_offsets", "range_low", "range_high", "payload_offsets"

@@ -8,7 +8,7 @@ import pytest
 
 from crescando.protocol import codec as wire
 from crescando.transport.base import MESSAGE_BYTES, weight_of
-from tests.transport.test_wire import MESSAGES
+from tests.protocol.test_codec import MESSAGES
 
 
 @pytest.mark.parametrize("message", MESSAGES, ids=lambda message: type(message).__name__)
