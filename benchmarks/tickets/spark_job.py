@@ -84,7 +84,7 @@ def drawing(n_rows: int, seed: int) -> Callable[[Iterator[pa.RecordBatch]], Iter
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Write tickets to files."""
-    from benchmarks.exchange.session import spark_session
+    from benchmarks.spark.session import spark_session
 
     parser = argparse.ArgumentParser(prog="python -m benchmarks.tickets.spark_job", description=__doc__)
     parser.add_argument("--rows", type=int, required=True)

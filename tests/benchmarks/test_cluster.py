@@ -10,9 +10,9 @@ import pytest
 
 pytest.importorskip("cryptography")
 
-from benchmarks.served.plan import KINDS, WRITES, tiny
-from benchmarks.served.rates import LAYERS, Table
-from benchmarks.served.world import World
+from benchmarks.cluster.plan import KINDS, WRITES, tiny
+from benchmarks.cluster.rates import LAYERS, Table
+from benchmarks.cluster.world import World
 from crescando.runtime.metering import Meter
 
 

@@ -9,8 +9,8 @@ from itertools import pairwise
 import numpy as np
 import pytest
 
-from benchmarks.ordering.cores import KEY_BYTES, Destination, Sender
-from benchmarks.ordering.embedded import Embedded
+from benchmarks.order.cores import KEY_BYTES, Destination, Sender
+from benchmarks.order.embedded import Embedded
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.routing.ecast.application import Application
 from crescando.types import ProcessId

@@ -12,17 +12,17 @@ import pyarrow.compute as pc
 import pytest
 
 from benchmarks import engine
-from benchmarks.report import table
-from benchmarks.rivals.base import Rival, exploded, hex_buckets
-from benchmarks.scans.contest import (
+from benchmarks.engine.contest import (
     DisagreementError,
     arrow_checksum,
     contest,
     fastest,
     rows_checksum,
 )
-from benchmarks.scans.engine_side import EngineSide
-from benchmarks.scans.plan import GOAL_ROWS, QUICK, Plan
+from benchmarks.engine.engine_side import EngineSide
+from benchmarks.engine.plan import GOAL_ROWS, QUICK, Plan
+from benchmarks.peers.databases.base import Rival, exploded, hex_buckets
+from benchmarks.report import table
 from benchmarks.tickets.generate import tickets, value_bytes
 from benchmarks.tickets.work import Draw
 from benchmarks.verdicts import Goal, judge

@@ -7,9 +7,9 @@ import time
 
 import pytest
 
-from benchmarks.ordering.embedded import Embedded
-from benchmarks.ordering.load import Sample, Stream, awaitables, blocks, open_loop
-from benchmarks.ordering.verdicts import spread_of
+from benchmarks.order.embedded import Embedded
+from benchmarks.order.load import Sample, Stream, awaitables, blocks, open_loop
+from benchmarks.order.verdicts import spread_of
 from benchmarks.verdicts import outcome, within
 
 
@@ -78,8 +78,8 @@ def test_medians_and_verdicts() -> None:
 @pytest.mark.slow
 def test_processes_over_tls_survive_the_loss_and_return_of_a_router() -> None:
     pytest.importorskip("cryptography")
-    from benchmarks.ordering.failover import change_under_load
-    from benchmarks.ordering.fleet import Fleet, Shape
+    from benchmarks.order.failover import change_under_load
+    from benchmarks.order.fleet import Fleet, Shape
 
     async def main() -> None:
         async with Fleet(Shape(storages=3)) as fleet:

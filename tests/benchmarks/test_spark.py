@@ -8,10 +8,10 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from benchmarks.exchange.contest import Timing, rotated
-from benchmarks.exchange.costs import Process, by_kind, processes
-from benchmarks.exchange.postgres_side import _lines
-from benchmarks.exchange.targets import GOAL_ROWS, judged
+from benchmarks.spark.contest import Timing, rotated
+from benchmarks.spark.costs import Process, by_kind, processes
+from benchmarks.spark.postgres_side import _lines
+from benchmarks.spark.targets import GOAL_ROWS, judged
 from benchmarks.tickets.spark_job import PIECE_ROWS, drawing, piece
 
 
@@ -141,7 +141,7 @@ def test_processes_of_this_machine_are_found_with_their_times() -> None:
 
 
 def test_what_is_copied_out_comes_in_pieces_of_whole_lines(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("benchmarks.exchange.postgres_side.COPY_BYTES", 5)
+    monkeypatch.setattr("benchmarks.spark.postgres_side.COPY_BYTES", 5)
 
     assert list(_lines(iter([b"ab\n", b"cd\n", b"e\n"]))) == [b"ab\ncd\n", b"e\n"]
     assert list(_lines(iter([]))) == []
