@@ -14,6 +14,7 @@ from __future__ import annotations
 from typing import TYPE_CHECKING, Any
 
 from crescando import errors
+from crescando._moved import old_names
 from crescando.client import agg
 from crescando.client.binder.arguments import expr
 from crescando.client.bulk.load import Load, StagedPart
@@ -87,4 +88,4 @@ def __getattr__(name: str) -> Any:
         from crescando.cluster import remote
 
         return getattr(remote, name)
-    raise AttributeError(f"module 'crescando' has no attribute {name!r}")
+    return old_names(__name__)(name)

@@ -19,6 +19,18 @@ from crescando.roles.supervisor.core import SuperTiming
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.ecast.limits import RouterLimits
 
+__all__ = [
+    "ENGINES",
+    "BalancingPolicy",
+    "ClientLimits",
+    "ClusterSpec",
+    "HealingPolicy",
+    "PaxosTiming",
+    "RouterLimits",
+    "StorageLimits",
+    "SuperTiming",
+]
+
 ENGINES: dict[str, Callable[[Workers], Engine]] = {
     "scan": lambda workers: ScanEngine(workers=workers),
     "kv": lambda _: KvEngine(),

@@ -19,11 +19,11 @@ if __package__ in (None, ""):
     # Run as a file: the repository is not on the path yet.
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks import order
 from benchmarks.cluster.plan import QUICK, Plan
 from benchmarks.cluster.rates import measured
 from benchmarks.cluster.rivals import c4
 from benchmarks.cluster.world import SUSPICION_S, World
+from benchmarks.order import __main__ as order
 from benchmarks.order import measures
 from benchmarks.order.event_loop import loop_name, run
 from benchmarks.report import machine, out_path, parser_of, progress, publish

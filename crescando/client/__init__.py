@@ -1,0 +1,10 @@
+"""The user API.
+
+Entry point: `store.Store`.
+Reading order: store, table, prepared, transaction; a call then passes through expressions, binder and
+execution.
+"""
+
+from crescando._moved import old_names
+
+__getattr__ = old_names(__name__)

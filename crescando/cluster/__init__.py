@@ -1,0 +1,12 @@
+"""Opening an embedded store and connecting to a remote one.
+
+Entry point: `embedded.open` and `remote.connect`.
+Reading order: embedded, router_group, standbys, remote.
+"""
+
+from crescando._moved import old_names
+from crescando.cluster.embedded import Cluster, open
+
+__all__ = ["Cluster", "open"]
+
+__getattr__ = old_names(__name__)

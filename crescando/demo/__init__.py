@@ -1,1 +1,5 @@
-"""The demonstration: real flights, real failures, and every answer checked."""
+"""The flights demo: a mixed workload with failures, checked against SQLite.
+
+Entry point: `story.run`.
+Reading order: story, workload, checker, report.
+"""

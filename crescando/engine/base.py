@@ -402,7 +402,8 @@ class Engine(Protocol):
             every write executed before. A run stands for its operations one after the
             other, interleaved ones for theirs in the order of their places. The writes of
             a transaction share a position and follow one another; if one of them cannot be
-            executed at all, none is. The steps of a load are told as `engine.statement.load_steps.LoadStep` says.
+            executed at all, none is. The steps of a load are told as
+            `engine.statement.load_steps.LoadStep` says.
         cancelled : callable, optional
             Reads that it gives may be left unanswered; nothing else depends on it.
 

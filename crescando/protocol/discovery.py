@@ -91,7 +91,8 @@ def may_pass(fault: str, add: ProcessId | None) -> bool:
 class ChangeRouters(msgspec.Struct, frozen=True, array_like=True, tag="change-routers"):
     """An administrator wishes that the ordering group grows by a router that stands by, or shrinks by one.
 
-    `denial` says why whoever asks is none; it is filled in where the message arrives (`crescando.protocol.authorization`).
+    `denial` says why whoever asks is none; it is filled in where the message arrives
+    (`crescando.protocol.authorization`).
     """
 
     add: ProcessId | None = None

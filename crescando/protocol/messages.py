@@ -178,7 +178,8 @@ class PinAnswered(msgspec.Struct, frozen=True, array_like=True, tag="pin-answere
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
     """Ask a storage process on standby, or a super, to leave the cluster and end.
 
-    `denial` says why whoever asks may not; it is filled in where the message arrives (`crescando.protocol.authorization`).
+    `denial` says why whoever asks may not; it is filled in where the message arrives
+    (`crescando.protocol.authorization`).
     """
 
     request: int
@@ -193,7 +194,8 @@ class Retires(msgspec.Struct, frozen=True, array_like=True, tag="retires"):
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True, tag="watch"):
-    """Ask a super what happened behind a position of the order, -1 for everything; see `roles.supervisor.history`."""
+    """Ask a super what happened behind a position of the order, -1 for everything; see
+    `roles.supervisor.history`."""
 
     request: int
     after: int

@@ -1,0 +1,9 @@
+"""The state machines of clients, storage processes and supers. They perform no I/O.
+
+Entry point: `client`, `storage` and `supervisor`.
+Reading order: limits, membership, then each role; the router is in crescando.routing.ecast.
+"""
+
+from crescando._moved import old_names
+
+__getattr__ = old_names(__name__)

@@ -1,7 +1,7 @@
-"""Spark in and out: loads that take effect as one, extracts of one position, look-ups and updates.
+"""Loading, extracting and looking up rows with PySpark.
 
-``format("crescando")`` is known to Spark 4.1 and newer by itself (`pyspark_crescando`).
-The functions here do the same on ``mapInArrow``, in every version since 3.5.
+Entry point: `load`, `extract` and `lookup`.
+Reading order: options, types, writing, reading, frames.
 """
 
 from __future__ import annotations

@@ -11,7 +11,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
 
-from benchmarks import engine
+from benchmarks.engine import __main__ as engine
 from benchmarks.engine.contest import (
     DisagreementError,
     arrow_checksum,

@@ -1,0 +1,5 @@
+"""Pipelined, reconfigurable Multi-Paxos.
+
+Entry point: `replica.Replica`.
+Reading order: messages, acceptor, leader, learner, election, replica.
+"""

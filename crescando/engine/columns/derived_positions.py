@@ -1,6 +1,7 @@
 """Ring positions of stored rows that are worked out from their keys instead of being kept.
 
-Rules of the file: a key is never changed, and where it lies follows from it alone (`engine/statement/partition.py`),
+Rules of the file: a key is never changed, and where it lies follows from it alone
+(`engine/statement/partition.py`),
 so positions take no memory where working them out costs little. Who asks gives rows, and gets
 what an array of all positions would hold.
 """

@@ -4,6 +4,9 @@ Rules of the file: every kernel is a pure function of flat arrays, and both sets
 give bit-identical results, so that which one runs changes the time and nothing
 else. NumPy serves from the start; a composition root may put the compiled set
 in its place at any moment, also between two blocks of one scan.
+
+Entry point: `use`.
+Reading order: base, plain, compiled.
 """
 
 from __future__ import annotations

@@ -5,6 +5,9 @@ as a reference for faster engines, wherever storage is not what is measured or
 tested, and as an example for authors of engines. With the scan it shares the
 vocabulary and what is exact by construction (ring positions, aggregate
 states, digests, validation), but no evaluation of terms.
+
+Entry point: `KvEngine`.
+Reading order: engine, table, scalar, operators.
 """
 
 from crescando.engine.kv.engine import KvEngine

@@ -1,4 +1,8 @@
-"""The Rubberband routing configuration: a ring with successor replication (RB13 §6)."""
+"""Rubberband: an elastic ring with successor replication.
+
+Entry point: `config.Rubberband`.
+Reading order: ring, messages, config, cover, changes, planner.
+"""
 
 from crescando.routing.rubberband.catalog import Catalog
 from crescando.routing.rubberband.config import Rubberband

@@ -1,9 +1,7 @@
-"""Conformance suites: what every implementation of a contract must do, as functions to call in a test.
+"""Conformance suites for implementations of the layer interfaces.
 
-Rules of the package: a suite knows a contract and no implementation; it is
-seeded, bounded to seconds, and raises `ConformanceError`, which names the rule
-that was broken and how to see it again. A suite that met nothing to check says
-so by raising too.
+Entry point: `check_config` and `check_broadcast`.
+Reading order: rules, config, broadcast, multicast.
 """
 
 from crescando.testing.conformance.broadcast import BroadcastSubject, check_broadcast

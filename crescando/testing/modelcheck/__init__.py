@@ -1,0 +1,5 @@
+"""Exhaustive state exploration of small clusters.
+
+Entry point: `exhaustive`.
+Reading order: scope, state, turns, exhaustive, liveness.
+"""

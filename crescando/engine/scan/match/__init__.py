@@ -1,0 +1,5 @@
+"""Predicate indexes: which rows match which operations.
+
+Entry point: `matcher`.
+Reading order: group, index, join, matcher, sampling.
+"""

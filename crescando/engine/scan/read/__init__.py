@@ -1,0 +1,5 @@
+"""Collection of read results.
+
+Entry point: `collector`.
+Reading order: collector, rowset, paging.
+"""
