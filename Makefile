@@ -129,6 +129,7 @@ kernels: $(READY)
 
 lint: $(READY)
 	$(BIN)/ruff check .
+	$(BIN)/lint-imports --no-cache
 	$(BIN)/mypy
 
 format: $(READY)
@@ -166,5 +167,5 @@ $(VENV)/.demo: pyproject.toml $(LOCK) | $(BIN)/python
 	touch $@
 
 $(READY): pyproject.toml $(LOCK) | $(BIN)/python
-	$(INSTALL) -e '.[test,lint]'
+	$(INSTALL) -e '.[test,lint,docs]'
 	touch $@
