@@ -8,6 +8,14 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.scale import FULL
+
+
+def pytest_collection_modifyitems(config, items):
+    if not FULL:
+        config.hook.pytest_deselected(items=[item for item in items if item.get_closest_marker("full")])
+        items[:] = [item for item in items if not item.get_closest_marker("full")]
+
 
 def pytest_collection_finish() -> None:
     """Leave what is there by now out of every look for garbage; each elastic seed asks for a whole one."""
