@@ -40,7 +40,7 @@ def run(source: str, limit_s: float = LIMIT_S) -> subprocess.CompletedProcess[st
     )
 
 
-SPARKS = ROOT / "docs" / "spark.md"
+SPARKS = ROOT / "docs" / "guides" / "spark.md"
 """Its blocks need a Spark session: `tests/spark/test_page.py` runs them."""
 
 WITH_BLOCKS = [page for page in PAGES if page != SPARKS and BLOCK.search(page.read_text(encoding="utf-8"))]
