@@ -1,1 +1,1 @@
-"""Whole programs that use crescando, to read and to run: ``python -m examples.NAME``."""
+"""Complete example programs. Run one with ``python -m examples.NAME``."""

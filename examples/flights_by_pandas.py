@@ -1,8 +1,7 @@
-"""The pipeline of `spark_flights.py` once more, by pandas alone, and where the two differ.
+"""A pandas reference implementation that checks the output of `spark_flights.py`.
 
-Rules of the file: nothing here knows Spark or crescando. It begins with the raw files
-and ends with a list of differences; live updates are replayed as far as the extract
-has come, which its newest revision tells.
+It uses neither Spark nor crescando. Live updates are replayed up to the highest revision
+in the extract, which identifies the extract's snapshot.
 """
 
 from __future__ import annotations
@@ -19,12 +18,12 @@ import pyarrow.parquet as pq
 KEY = ["time_hour", "carrier", "flight"]
 DESTS = ("ATL", "ORD", "LAX", "BOS", "MCO", "CLT", "SFO", "FLL", "MIA", "DCA")
 SHOWN = 5
-"""Differences of one column that are told in full."""
+"""Differences of one column that are reported in full."""
 
 
 @dataclass(frozen=True, slots=True)
 class Change:
-    """One live update: all flights to a place in a month are announced to be later."""
+    """A live update: adjust the announced delay of all flights to a destination in a month."""
 
     number: int
     dest: str
@@ -33,7 +32,7 @@ class Change:
 
 
 def changes(n_changes: int = 100_000, seed: int = 2013) -> list[Change]:
-    """Give the changes that a client makes, from number 1, for as long as it is let."""
+    """Return a reproducible sequence of updates, numbered from 1."""
     chance = random.Random(seed)
     return [
         Change(number, chance.choice(DESTS), chance.randint(1, 12), chance.randint(-5, 30))
@@ -42,7 +41,7 @@ def changes(n_changes: int = 100_000, seed: int = 2013) -> list[Change]:
 
 
 def flights(path: Path) -> pd.DataFrame:
-    """Clean and complete the raw flights."""
+    """Clean the raw flights and add derived columns."""
     raw = pd.read_csv(path, na_values="NA", keep_default_na=False, dtype={"tailnum": "string"})
     whole = ("dep_time", "dep_delay", "arr_time", "arr_delay", "air_time")
     made = raw.drop(columns="year").astype(dict.fromkeys(whole, "Int64"))
@@ -60,19 +59,19 @@ def flights(path: Path) -> pd.DataFrame:
 
 
 def judged(made: pd.DataFrame, claims: Path) -> pd.DataFrame:
-    """Give the claims with what is known of their flights."""
+    """Join each claim with its flight."""
     raw = pd.read_csv(claims)
     raw["time_hour"] = pd.to_datetime(raw["time_hour"], utc=True)
     return raw.merge(made[[*KEY, "dest", "dep_delay", "arr_delay", "status"]], on=KEY, how="left")
 
 
 def announce(made: pd.DataFrame, done: Sequence[Change]) -> None:
-    """Make changes, in their order, in place."""
+    """Apply updates in order, in place."""
     groups = made.groupby(["dest", "month"]).indices
     delay, revision = made["told_delay"].to_numpy(float, na_value=np.nan), made["revision"].to_numpy().copy()
     for change in done:
         rows = groups.get((change.dest, change.month), np.empty(0, np.int64))
-        delay[rows] += change.minutes  # A delay that is not known stays so.
+        delay[rows] += change.minutes  # An unknown delay stays unknown.
         revision[rows] = change.number
     made["told_delay"], made["revision"] = pd.Series(delay, made.index).astype("Int64"), revision
 
@@ -80,15 +79,15 @@ def announce(made: pd.DataFrame, done: Sequence[Change]) -> None:
 def check(
     flights_csv: Path, claims_csv: Path, extracted: Path, enriched: Path, affected: Sequence[int]
 ) -> list[str]:
-    """Compare what came out with what pandas makes of the raw files.
+    """Compare the pipeline's output with the result that pandas computes from the raw files.
 
     Parameters
     ----------
     flights_csv, claims_csv : Path
     extracted, enriched : Path
-        Folders of Parquet files.
+        Directories of Parquet files.
     affected : sequence of int
-        How many rows each live update has changed, as the store says.
+        The row count that the store reported for each live update.
 
     Returns
     -------
@@ -103,27 +102,27 @@ def check(
     for change, said in zip(changes(len(affected)), affected, strict=True):
         met = sizes.get((change.dest, change.month), 0)
         if said != met:
-            told.append(f"live update {change.number} is said to have met {said:,} flights, not {met:,}")
+            told.append(f"live update {change.number} reported {said:,} affected rows, expected {met:,}")
     told += [f"claims: {text}" for text in differences(judged(made, claims_csv), read(enriched), ["claim"])]
     announce(made, changes(newest))
     return told + [f"flights: {text}" for text in differences(made, got, KEY)]
 
 
 def read(folder: Path) -> pd.DataFrame:
-    """Read Parquet as it is: NULL stays apart from NaN, instants are in UTC."""
+    """Read Parquet with Arrow types, which keep NULL distinct from NaN."""
     return pq.read_table(folder).to_pandas(types_mapper=pd.ArrowDtype)
 
 
 def differences(expected: pd.DataFrame, got: pd.DataFrame, key: Sequence[str]) -> list[str]:
-    """Compare two frames in every row and column, whatever the sequence of their rows; values are exact.
+    """Compare every value of two DataFrames exactly, ignoring row order.
 
     Parameters
     ----------
     expected, got : DataFrame
     key : sequence of str
-        Tells which rows are to be compared; several rows may share one.
+        The columns that pair up rows; they need not be unique.
     """
-    told = [f"column {name} is in one of the two only" for name in sorted({*expected} ^ {*got})]
+    told = [f"column {name} is on one side only" for name in sorted({*expected} ^ {*got})]
     both = [name for name in expected if name in got]
     joined = _numbered(expected[both], key).merge(
         _numbered(got[both], key),
@@ -133,7 +132,7 @@ def differences(expected: pd.DataFrame, got: pd.DataFrame, key: Sequence[str]) -
         indicator=True,
         validate="one_to_one",
     )
-    for side, text in (("left_only", "is missing"), ("right_only", "should not be there")):
+    for side, text in (("left_only", "is missing"), ("right_only", "is unexpected")):
         rows = joined[joined["_merge"] == side]
         told += [f"row {_shown(row, key)} {text}" for _, row in rows.head(SHOWN).iterrows()]
         told += [f"and {len(rows) - SHOWN:,} more rows, each of which {text}"] * (len(rows) > SHOWN)
@@ -145,10 +144,10 @@ def differences(expected: pd.DataFrame, got: pd.DataFrame, key: Sequence[str]) -
         differ = (ours.isna() != theirs.isna()) | (ours != theirs).fillna(False)
         rows = shared[differ]
         told += [
-            f"{name} of row {_shown(row, key)} is {row[name + _GOT]!r} and not {row[name]!r}"
+            f"{name} of row {_shown(row, key)} is {row[name + _GOT]!r}, expected {row[name]!r}"
             for _, row in rows.head(SHOWN).iterrows()
         ]
-        told += [f"and {name} of {len(rows) - SHOWN:,} more rows"] * (len(rows) > SHOWN)
+        told += [f"{name} differs in {len(rows) - SHOWN:,} more rows"] * (len(rows) > SHOWN)
     return told
 
 
@@ -156,13 +155,13 @@ _NTH, _GOT = "nth of its key", " as it came"
 
 
 def _numbered(frame: pd.DataFrame, key: Sequence[str]) -> pd.DataFrame:
-    """Give a frame with comparable types, whose rows of one key are told apart by a number."""
+    """Normalise types and number the rows that share a key."""
     made = frame.apply(_comparable).sort_values([*key, *(name for name in frame if name not in key)])
     return made.assign(**{_NTH: made.groupby(list(key), dropna=False).cumcount()})
 
 
 def _comparable(column: pd.Series) -> pd.Series:
-    """Give a column in the one type in which both sides can have it: instants in microseconds."""
+    """Convert a column to a type common to both sides; timestamps become microseconds."""
     kind = pd.api.types
     if kind.is_datetime64_any_dtype(column.dtype):
         return column.astype("datetime64[us, UTC]").astype("int64").astype("Int64")

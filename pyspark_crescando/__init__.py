@@ -1,8 +1,7 @@
-"""What Spark imports to learn of ``format("crescando")``: it looks into every package ``pyspark_*``.
+"""The ``format("crescando")`` data source. Spark discovers it by the ``pyspark_`` package prefix.
 
-Rules of the file: classes that Spark calls, and nothing else; what they do is in
-`crescando.spark`. Each is made, sent and used in another process: options, columns
-and predicates travel with them, connections do not.
+These classes adapt `crescando.spark` to Spark's interfaces. Spark pickles them between
+processes, so they hold options, columns and predicates, but never connections.
 """
 
 from __future__ import annotations
@@ -43,7 +42,7 @@ __all__ = ["DefaultSource"]
 
 
 class DefaultSource(DataSource):
-    """Tables of a crescando cluster: read at one position, written as one."""
+    """A data source with snapshot reads and atomic writes."""
 
     def __init__(self, options: MutableMapping[str, str]) -> None:
         declared = declared_options(options)
@@ -55,11 +54,11 @@ class DefaultSource(DataSource):
 
     @classmethod
     def name(cls) -> str:
-        """Give what users pass to ``format``."""
+        """Return the name that users pass to ``format``."""
         return "crescando"
 
     def schema(self) -> StructType:
-        """Give the columns that a read has if the user gives no schema."""
+        """Return the schema of a read that does not specify one."""
         options = read_options(self.options, defaults=self.defaults)
         schema = spark_schema(look_up(options), options.columns)
         if self.is_declaration:
@@ -67,7 +66,7 @@ class DefaultSource(DataSource):
         return schema
 
     def reader(self, schema: StructType) -> Reader:
-        """Give what plans and does a read of these columns."""
+        """Return a reader for these columns."""
         given = self.options if "table" in self.options else {**stored_options(schema), **self.options}
         if "table" not in given:
             raise SpecError(
@@ -77,11 +76,11 @@ class DefaultSource(DataSource):
         return Reader(read_options(given, defaults=self.defaults), schema, self.frame_id)
 
     def writer(self, schema: StructType, overwrite: bool) -> Writer:
-        """Begin the load of a frame with these columns."""
+        """Begin a load of these columns and return its writer."""
         return Writer(self._write_options(overwrite), schema)
 
     def streamWriter(self, schema: StructType, overwrite: bool) -> StreamWriter:  # noqa: N802  # Spark's name.
-        """Give what writes the epochs of a stream; output mode ``complete`` is an overwrite of each."""
+        """Return a stream writer; in output mode ``complete``, each epoch overwrites the table."""
         options = self._write_options(overwrite)
         if "url" in self.defaults:
             check_same_cluster(options)

@@ -78,18 +78,18 @@ def _pyspark() -> Iterator[Finding]:
         yield Finding(
             "pyspark",
             "fault",
-            f"pyspark {shown} is older than {_shown(FUNCTIONS_SINCE)}, and not tried",
+            f"pyspark {shown} is older than {_shown(FUNCTIONS_SINCE)}, the oldest supported version",
             _MEND,
         )
     elif version < SOURCE_SINCE:
         yield Finding(
             "pyspark",
             "warning",
-            f"pyspark {shown} has no format('crescando'), which needs {_shown(SOURCE_SINCE)}",
+            f"pyspark {shown} does not support format('crescando'), which requires {_shown(SOURCE_SINCE)}",
             "use crescando.spark.load, extract, lookup and update_from, or " + _MEND,
         )
     elif version >= UNKNOWN_FROM:
-        yield Finding("pyspark", "warning", f"pyspark {shown} is newer than what was tried", _MEND)
+        yield Finding("pyspark", "warning", f"pyspark {shown} is newer than the tested versions", _MEND)
     else:
         yield Finding("pyspark", "good", f"pyspark {shown}")
     home = os.environ.get("SPARK_HOME")
@@ -97,8 +97,8 @@ def _pyspark() -> Iterator[Finding]:
         yield Finding(
             "pyspark",
             "fault",
-            f"SPARK_HOME is {home}, and there is no Spark in it",
-            "unset SPARK_HOME: the package pyspark has all that is needed",
+            f"SPARK_HOME is {home}, which is not a Spark installation",
+            "unset SPARK_HOME to use the Spark bundled with pyspark",
         )
 
 
@@ -113,7 +113,10 @@ def _packages() -> Iterator[Finding]:
             yield Finding(package, "fault", f"{package} {shown} is older than {_shown(least)}", _MEND)
         elif below is not None and version >= below:
             yield Finding(
-                package, "fault", f"{package} {shown}: Spark works with versions below {_shown(below)}", _MEND
+                package,
+                "fault",
+                f"{package} {shown}: Spark supports only versions below {_shown(below)}",
+                _MEND,
             )
         else:
             yield Finding(package, "good", f"{package} {shown}")
@@ -125,11 +128,11 @@ def _source() -> Iterator[Finding]:
         yield Finding(
             "format",
             "fault",
-            "the package pyspark_crescando is not found, so Spark does not know format('crescando')",
-            "install crescando again, here and where executors run",
+            "package pyspark_crescando was not found, so format('crescando') is unavailable",
+            "reinstall crescando on the driver and on every executor host",
         )
     else:
-        yield Finding("format", "good", "Spark finds format('crescando') by itself")
+        yield Finding("format", "good", "format('crescando') is registered automatically")
 
 
 def _interpreters() -> Iterator[Finding]:
@@ -146,25 +149,35 @@ def _interpreters() -> Iterator[Finding]:
 def _workers_python() -> Finding:
     """See that the Python which Spark starts for its workers here is one that knows us."""
     named = os.environ.get("PYSPARK_PYTHON") or "python3"
-    mend = f"export PYSPARK_PYTHON={sys.executable}, or activate the environment that it is of"
+    mend = f"export PYSPARK_PYTHON={sys.executable}, or activate that virtual environment"
     path = shutil.which(named)
     if path is None:
-        return Finding("interpreter", "fault", f"workers run {named}, and there is none", mend)
+        return Finding("interpreter", "fault", f"worker interpreter {named} was not found", mend)
     probe = "import sys, crescando, pyarrow; print(*sys.version_info[:2], sep='.')"
     try:
         told = subprocess.run(
             [path, "-c", probe], capture_output=True, text=True, timeout=PYTHON_S, check=False
         )
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Finding("interpreter", "fault", f"workers run {path}, which does not run: {error}", mend)
+        return Finding("interpreter", "fault", f"could not run worker interpreter {path}: {error}", mend)
     mine = f"{sys.version_info[0]}.{sys.version_info[1]}"
     if told.returncode:
-        why = (told.stderr.strip().splitlines() or ["it says nothing"])[-1]
-        return Finding("interpreter", "fault", f"workers run {path}, which cannot import us: {why}", mend)
+        why = (told.stderr.strip().splitlines() or ["no error output"])[-1]
+        return Finding(
+            "interpreter",
+            "fault",
+            f"worker interpreter {path} cannot import crescando and pyarrow: {why}",
+            mend,
+        )
     if told.stdout.strip() != mine:
         found = told.stdout.strip()
-        return Finding("interpreter", "fault", f"workers run {path}, of Python {found}, not {mine}", mend)
-    return Finding("interpreter", "good", f"workers run {path}, of Python {mine}")
+        return Finding(
+            "interpreter",
+            "fault",
+            f"worker interpreter {path} is Python {found}, but the driver uses {mine}",
+            mend,
+        )
+    return Finding("interpreter", "good", f"worker interpreter {path} is Python {mine}")
 
 
 def _settings() -> Iterator[Finding]:
@@ -176,10 +189,10 @@ def _settings() -> Iterator[Finding]:
             yield Finding(
                 "settings",
                 "warning",
-                f"{path} sets {name} to {found}, and {wanted} is best",
+                f"{path} sets {name} to {found}; the recommended value is {wanted}",
                 "crescando.spark.configure(builder) sets it for a session",
             )
-    where = "there is no spark-defaults.conf" if path is None else f"{path} is read"
+    where = "no spark-defaults.conf found" if path is None else f"using {path}"
     yield Finding(
         "settings", "good", f"{where}; crescando.spark.configure(builder) sets {', '.join(sorted(SETTINGS))}"
     )

@@ -1,8 +1,7 @@
-"""Loads, extracts, look-ups and updates as functions on frames, for every Spark since 3.5.
+"""Load, extract and update functions for Spark 3.5 and later.
 
-All of it is ``mapInArrow``: tasks get record batches and give some. What a driver must
-know of tasks comes back as the rows of a small frame, one for each partition, of which
-Spark keeps those of one attempt. For batch frames, and for those of ``foreachBatch``.
+They are built on ``mapInArrow`` and accept batch DataFrames, including those of ``foreachBatch``.
+Each load task returns its receipt as a row, so the driver sees exactly one attempt per partition.
 """
 
 from __future__ import annotations
@@ -48,47 +47,49 @@ def load(
     lease_s: float = LOAD_LEASE_S,
     timeout_s: float | None = None,
 ) -> LoadOutcome:
-    """Write a frame into a table: all of its rows become visible at one position, or none.
+    """Write a DataFrame to a table atomically: all rows become visible at one log position.
 
     Parameters
     ----------
     df : DataFrame
+        The rows to write.
     table : str
+        The target table.
     url, tls, client
-        As `crescando.connect` takes them; `tls` is a path that is the same on all hosts, or the name
-        of a file shipped with ``--files``. Without `url` and `tls`, the driver's
+        As for `crescando.connect`. ``tls`` is a path that is valid on every host, or the name of a
+        file shipped with ``--files``. ``url`` and ``tls`` default to the driver's
         ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
     write : str
-        ``insert``, ``upsert``, ``update``, ``delete`` (of the keys that the frame has), or ``overwrite``.
+        ``insert``, ``upsert``, ``update``, ``delete`` (by primary key) or ``overwrite``.
     rule : str, optional
-        What an insert does with a key that exists: ``fail`` (by default), ``keep`` or ``replace``.
+        How an insert handles an existing key: ``fail`` (the default), ``keep`` or ``replace``.
     columns : iterable of str, optional
-        Those that the frame has, if these are not all of the table's.
+        The columns to write, if the DataFrame has only some of the table's columns.
     job : str, optional
-        A name under which the load takes effect once, however often the program runs.
+        An idempotency key: repeating a committed job has no effect.
     epoch : int, optional
-        Which of the job's loads this is: a number that grows, such as the one that
-        ``foreachBatch`` gives. One that is committed, or older, is not loaded again.
+        An increasing sequence number within ``job``, such as the ``foreachBatch`` batch ID.
+        An epoch at or below the last committed one is skipped.
     confirm_overwrite : str, optional
-        The table's name once more, if `write` is ``overwrite``.
+        Must equal ``table`` when ``write`` is ``overwrite``.
     create_table : bool, optional
-        Create the table from the frame's schema if it does not exist.
+        Create the table from the DataFrame's schema if it does not exist.
     primary_key, partition_key
-        The keys of that table, as for `table_schema`.
+        The keys of the new table, as for `table_schema`.
     lease_s : float
-        After how long without this driver, or rows from its tasks, everything staged is dropped.
+        Staged rows are discarded after this many seconds without contact from the driver or its tasks.
     timeout_s : float, optional
-        How long each step may take.
+        The timeout for each step, in seconds.
 
     Returns
     -------
     LoadOutcome
+        The row counts, and whether the load repeated a committed job.
 
     Raises
     ------
     CrescandoError
-        If anything went wrong; nothing of the load is visible then, unless the error
-        says that this is unknown.
+        If the load fails. The table is unchanged unless the error reports an unknown outcome.
     """
     options = write_options(
         {
@@ -106,7 +107,7 @@ def load(
         overwrites=write == "overwrite",
     )
     if epoch is not None and job is None:
-        raise SpecError("an epoch is one of a job: say job, a name that stays the same for all of its epochs")
+        raise SpecError("epoch requires job: pass a job name that is the same for every epoch")
     ticket = begin(options, df.schema, epoch)
     if ticket.is_committed:
         return commit(options, ticket, ())
@@ -139,20 +140,21 @@ def _staged(
 
 
 def update_from(df: DataFrame, table: str, **options: Any) -> LoadOutcome:
-    """Set columns of existing rows from a frame that has their keys; all at one position.
+    """Update existing rows from a DataFrame atomically, matching them by primary key.
 
     Parameters
     ----------
     df : DataFrame
-        The table's key columns, and those that are to change.
+        The primary key columns and the columns to update.
     table : str
+        The target table.
     **options
-        As for `load`, but for `write` and `rule`.
+        As for `load`, except ``write`` and ``rule``.
 
     Returns
     -------
     LoadOutcome
-        ``updated`` rows, and ``missing`` ones, whose key the table does not have.
+        ``updated`` counts the matched rows and ``missing`` the keys that were not found.
     """
     return load(df, table, write="update", **options)
 
@@ -170,27 +172,32 @@ def extract(
     lease_s: float = READ_LEASE_S,
     timeout_s: float | None = None,
 ) -> DataFrame:
-    """Give rows of a table as a frame, all as of one position: that of this call.
+    """Return a snapshot of a table as a DataFrame.
 
     Parameters
     ----------
     spark : SparkSession
+        The session in which to create the DataFrame.
     table : str
+        The table to read.
     where : str or Expr, optional
-        Which rows; text or an expression, evaluated by the shared scans.
+        A predicate that the store evaluates, as a SQL string or an expression.
     columns : iterable of str, optional
+        The columns to read; all by default.
     url, tls, client
         As for `load`.
     n_parts : int, optional
-        How many partitions the frame has; at least one for each process that keeps rows.
+        The requested number of partitions; there is at least one per storage process that holds rows.
     lease_s : float
-        How long the position is kept when no task reads it. A frame that is used later is an error;
-        write it somewhere, or cache it, before.
+        The snapshot expires after this many seconds without a read. Using the DataFrame
+        after that is an error, so save or cache it first.
     timeout_s : float, optional
+        The timeout for each step, in seconds.
 
     Returns
     -------
     DataFrame
+        The rows as of this call; later writes are not visible.
     """
     options = read_options(
         {**_where_to(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}

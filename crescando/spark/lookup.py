@@ -1,8 +1,7 @@
-"""Look-ups: columns of a table beside the rows of a frame, found by key.
+"""Primary key lookups that add a table's columns to a DataFrame.
 
-The keys of a partition become thousands of point queries that are submitted together
-and ride on shared scans (RB13 §3.1); nothing is joined by Spark, and nothing of the table
-but the rows asked for leaves the cluster.
+Each task submits its keys as batches of point queries, which share scans. Spark performs no join,
+and only matching rows leave the cluster.
 """
 
 from __future__ import annotations
@@ -43,32 +42,40 @@ def lookup(
     isolation: Isolation = "snapshot",
     timeout_s: float | None = None,
 ) -> DataFrame:
-    """Give a frame with columns of a table beside its rows, found by the table's primary key.
+    """Add columns of a table to a DataFrame, matching rows by the table's primary key.
 
-    Rows keep their order within partitions; a key that the table does not have, or NULL, gives NULLs.
+    Row order within partitions is preserved. A missing or NULL key yields NULLs, as in a left join.
 
     Parameters
     ----------
     df : DataFrame
+        The rows that supply the keys.
     table : str
+        The table to read.
     on : str, iterable of str, or mapping
-        The key: columns of the frame that are named as the table's key columns, or
-        ``{column of the frame: key column}``.
+        The key columns: names common to both sides, or ``{DataFrame column: key column}``.
     columns : iterable of str, or mapping, optional
-        Of the table; ``{column: new name}`` renames. By default all but the key.
+        The table columns to add, or ``{column: new name}``. Defaults to all non-key columns.
     url, tls, client
         As for `load`.
     isolation : str
-        Of each query; see `Table.select`. Each batch of keys is looked up when it comes by.
+        The isolation level of each query; see `Table.select`. Keys are looked up as Spark
+        processes them, so the result is not a single snapshot.
     timeout_s : float, optional
-        How long the queries of a batch may take.
+        The timeout for the queries of a batch, in seconds.
+
+    Returns
+    -------
+    DataFrame
+        The columns of ``df``, followed by the added columns.
 
     Raises
     ------
     TypeMismatchError
-        If `on` is not the primary key, a type does not fit it, or a name is taken in the frame.
+        If ``on`` is not the primary key, a key has an incompatible type, or an added
+        column's name already exists in ``df``.
     UnknownColumnError
-        With the nearest name.
+        If a column does not exist.
     """
     from pyspark.sql.types import StructField, StructType
 
@@ -112,13 +119,13 @@ def _keys(
         pairs = {name: name for name in on}
     names = frame.fieldNames()
     pairs = {
-        resolve(mine, names, "the frame"): column_of(table, theirs).name for mine, theirs in pairs.items()
+        resolve(mine, names, "the DataFrame"): column_of(table, theirs).name for mine, theirs in pairs.items()
     }
     if sorted(pairs.values()) != sorted(table.primary_key):
-        wanted = ", ".join(table.primary_key) or "there is none"
+        wanted = ", ".join(table.primary_key) or "none defined"
         raise TypeMismatchError(
-            f"a look-up finds rows by the primary key of table {table.name!r} ({wanted}), "
-            f"not by {', '.join(pairs.values()) or 'nothing'}; join with an extract instead"
+            f"lookup must match by the primary key of table {table.name!r} ({wanted}), not by "
+            f"{', '.join(pairs.values()) or 'an empty key'}; join with extract() instead"
         )
     mine_of = {theirs: mine for mine, theirs in pairs.items()}
     for theirs in table.primary_key:
@@ -126,7 +133,7 @@ def _keys(
         wanted_kind = table.column(theirs).type
         if not (fits(kind, wanted_kind) or (_family(kind) and _family(kind) == _family(wanted_kind))):
             raise TypeMismatchError(
-                f"column {mine_of[theirs]!r} of the frame is {kind.value}, and key column {theirs!r} of "
+                f"DataFrame column {mine_of[theirs]!r} is {kind.value}, but key column {theirs!r} of "
                 f"table {table.name!r} is {wanted_kind.value}: cast it"
             )
     return tuple((mine_of[theirs], theirs) for theirs in table.primary_key)
@@ -150,14 +157,16 @@ def _names(
     else:
         names = {name: name for name in ([columns] if isinstance(columns, str) else columns)}
     if not names:
-        raise TypeMismatchError(f"no column of table {table.name!r} is looked up; name some in columns")
+        raise TypeMismatchError(
+            f"no columns to look up in table {table.name!r}: list at least one in columns"
+        )
     names = dict(zip(columns_of(table, names), names.values(), strict=True))
     taken = [name.lower() for name in frame.fieldNames()]
     for theirs, mine in names.items():
         if mine.lower() in taken:
             raise TypeMismatchError(
-                f"the frame has a column {mine!r} already: rename it, "
-                f"as in columns={{{theirs!r}: 'their_{theirs}'}}"
+                f"the DataFrame already has a column {mine!r}: rename it, as in "
+                f"columns={{{theirs!r}: 'their_{theirs}'}}"
             )
         taken.append(mine.lower())
     return names

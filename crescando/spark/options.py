@@ -110,7 +110,7 @@ def _seconds(name: str, text: object) -> float:
     except (TypeError, ValueError):
         seconds = -1.0
     if not 0 < seconds < float("inf"):
-        raise SpecError(f"option {name} is a number of seconds above 0, not {text!r}")
+        raise SpecError(f"option {name} must be a positive number of seconds, not {text!r}")
     return seconds
 
 
@@ -119,19 +119,19 @@ def _names(name: str, given: object) -> tuple[str, ...]:
     if isinstance(given, str):
         parts = [quoted.replace("``", "`") or plain.strip() for quoted, plain in _NAME.findall(f"{given},")]
     if not isinstance(parts, Iterable):
-        raise SpecError(f"option {name} is a list of column names with commas between them, not {given!r}")
+        raise SpecError(f"option {name} must be a comma-separated list of column names, not {given!r}")
     listed = tuple(str(part) for part in parts)
     if not all(listed):
-        raise SpecError(f"option {name} is a list of column names with commas between them, not {given!r}")
+        raise SpecError(f"option {name} must be a comma-separated list of column names, not {given!r}")
     for each in listed:
         if listed.count(each) > 1:
-            raise SpecError(f"option {name} names column {each!r} twice")
+            raise SpecError(f"option {name} lists column {each!r} twice")
     return listed
 
 
 def _text(name: str, given: object) -> str:
     if not isinstance(given, (str, os.PathLike)) or not str(given).strip():
-        raise SpecError(f"option {name} is a text, not {given!r}")
+        raise SpecError(f"option {name} must be a non-empty string, not {given!r}")
     return str(given).strip()
 
 
@@ -141,7 +141,7 @@ def _one_of(known: tuple[str, ...]) -> Callable[[str, object], str]:
         if text not in known:
             near = nearest_name(text, known)
             hint = f"; did you mean {near!r}?" if near else ""
-            raise SpecError(f"option {name} is one of {', '.join(known)}, not {given!r}{hint}")
+            raise SpecError(f"option {name} must be one of {', '.join(known)}, not {given!r}{hint}")
         return text
 
     return checked
@@ -208,18 +208,18 @@ def write_options(
     place = _place(parsed)
     write = parsed.setdefault("write", "overwrite" if overwrites else "insert")
     if overwrites and write != "overwrite":
-        raise SpecError(f"mode overwrite replaces all rows, and option write says {write!r}; use mode append")
+        raise SpecError(f"mode overwrite conflicts with option write={write!r}; use mode append")
     table = parsed["table"]
     if write == "overwrite" and confirmed != table:
-        said = "" if confirmed is None else f", and not {confirmed!r}"
+        said = "" if confirmed is None else f" (got {confirmed!r})"
         raise SpecError(
-            f"overwrite replaces every row of table {table!r}: confirm it by the option "
+            f"overwrite replaces every row of table {table!r}: confirm it with the option "
             f"confirm_overwrite={table!r}{said}"
         )
     if write != "overwrite" and confirmed is not None:
-        raise SpecError(f"option confirm_overwrite goes with an overwrite, and this is {write!r}")
+        raise SpecError(f"option confirm_overwrite applies only to an overwrite, not to write={write!r}")
     if write != "insert" and "rule" in parsed:
-        raise SpecError(f"option rule goes with write 'insert', and this is {write!r}")
+        raise SpecError(f"option rule applies only to write='insert', not to write={write!r}")
     has_key = "primary_key" in parsed or "partition_key" in parsed
     if has_key and "create_table" not in parsed:
         raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")
@@ -245,14 +245,17 @@ def _parsed(
         if lower in _SPARKS_OWN or value is None:
             continue
         if lower == "path":
-            raise SpecError(f"a table is no path: say option table={value!r}, and call load() or save() bare")
+            raise SpecError(
+                f"paths are not supported: set the option table={value!r} and call load() or save() "
+                "without a path"
+            )
         reader = known.get(lower)
         if reader is None:
             if lower in others:
-                raise SpecError(f"option {name!r} is not one of {what}")
+                raise SpecError(f"option {name!r} does not apply to {what}")
             near = nearest_name(lower, tuple(known))
-            hint = f"; did you mean {near!r}?" if near else f"; there are {', '.join(sorted(known))}"
-            raise SpecError(f"no option is named {name!r}{hint}")
+            hint = f"; did you mean {near!r}?" if near else f"; valid options are {', '.join(sorted(known))}"
+            raise SpecError(f"unknown option {name!r}{hint}")
         parsed[lower] = reader(lower, value)
     for name in ("url", "tls", "table"):
         if name not in parsed:

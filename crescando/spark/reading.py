@@ -63,8 +63,8 @@ class Piece:
                         yield from answer.to_arrow().rename_columns(schema.names).cast(schema).to_batches()
         except SnapshotExpiredError as error:
             raise SnapshotExpiredError(
-                f"{error.reason} (a Spark frame keeps its snapshot: call load() or extract() again "
-                "for a new frame; the option lease_s sets the lease)"
+                f"{error.reason} (a DataFrame keeps its snapshot: call load() or extract() again for a "
+                "new one; the option lease_s sets the lease)"
             ) from None
 
 

@@ -1,7 +1,4 @@
-"""What a Spark session needs: `configure` for its builder, and checks before one is made.
-
-Rules of the file: settings are said in one table, which the doctor reads too.
-"""
+"""Recommended Spark session settings, applied by `configure` and checked by ``crescando doctor spark``."""
 
 from __future__ import annotations
 
@@ -24,23 +21,24 @@ connections; nothing is printed but what a program prints itself."""
 
 
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
-    """Set what reads and writes of crescando need in a session that is yet to be made.
+    """Apply the recommended settings to a Spark session builder.
 
-    In that session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
+    In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
 
     Parameters
     ----------
     builder : SparkSession.Builder
+        The builder to configure.
 
     Returns
     -------
     SparkSession.Builder
-        The same; whatever is set afterwards wins.
+        The same builder. Settings applied afterwards take precedence.
 
     Raises
     ------
     SpecError
-        If there is no Java that Spark runs on.
+        If no supported Java version is found.
 
     Examples
     --------

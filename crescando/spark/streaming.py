@@ -90,7 +90,7 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[Epoch], epoch: int) -> 
         return
     job = options.job or epochs[0].query
     if not job:
-        raise SpecError("Spark does not say of which query this stream is: say the option job")
+        raise SpecError("Spark did not report the ID of this streaming query: set the option job")
     ticket = LoadTicket.decode(epochs[0].ticket)
     commit(options, ticket, [each.staged for each in epochs], job=job, epoch=epoch)
 

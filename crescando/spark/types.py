@@ -1,9 +1,8 @@
-"""Types both ways: what a column is in Spark, and what a Spark column can be here.
+"""Mapping and compatibility checks between Spark types and column types; no values are converted here.
 
-Rules of the file: nothing is converted, only named and compared. A type that is
-none here is refused with what takes its place. A frame's column fits a table's
-if every value of its type is a value of the other's. Decimals are checked by value
-during the load instead, because Spark's arithmetic inflates their declared precision.
+A DataFrame column is compatible with a table column if every value of its type can be stored exactly.
+Decimals are checked by value during the load instead, because Spark's arithmetic inflates their
+declared precision.
 """
 
 from __future__ import annotations
@@ -38,19 +37,22 @@ _NAMES = {
 _TYPES = {name: kind for kind, name in _NAMES.items()}
 
 _NESTED = (
-    "is nested: give its parts columns of their own (df.select('{0}.*')), its elements rows of their own "
-    "(explode), or store its text (to_json)"
+    "is nested, which is not supported: flatten it (df.select('{0}.*')), expand it into rows "
+    "(explode), or store it as a string (to_json)"
 )
 
 _INSTEAD = {
     "ArrayType": _NESTED,
     "MapType": _NESTED,
     "StructType": _NESTED,
-    "VariantType": "is nested: store its text (to_json), or extract columns from it (variant_get)",
-    "TimeType": "is no column type: store microseconds as a bigint, or its text",
-    "DayTimeIntervalType": "is no column type: store its microseconds as a bigint",
-    "YearMonthIntervalType": "is no column type: store its months as an int",
-    "CalendarIntervalType": "is no column type: store its text",
+    "VariantType": (
+        "is nested, which is not supported: store it as a string (to_json), or extract columns from it "
+        "(variant_get)"
+    ),
+    "TimeType": "is not supported: store microseconds as a bigint, or cast it to string",
+    "DayTimeIntervalType": "is not supported: store microseconds as a bigint",
+    "YearMonthIntervalType": "is not supported: store months as an int",
+    "CalendarIntervalType": "is not supported: cast it to string",
     "NullType": "has no type: cast it, as in lit(None).cast('string')",
 }
 
@@ -105,12 +107,19 @@ def spark_type(kind: DataType) -> spark.DataType:
 
 
 def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> spark.StructType:
-    """Give a table's columns, or some of them in the order given, as a frame has them.
+    """Return the Spark schema of a table.
+
+    Parameters
+    ----------
+    table : TableSchema
+        The schema to convert.
+    columns : iterable of str, optional
+        The columns to include, in order; all by default.
 
     Raises
     ------
     UnknownColumnError
-        With the nearest name.
+        If a column does not exist.
     """
     from pyspark.sql import types as spark
 
@@ -142,12 +151,12 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
     # Written without a collation in old versions, and as its name in new ones.
     if name == "StringType" and kind.simpleString() != "string":
         raise TypeMismatchError(
-            f"column {column!r} is {kind.simpleString()}, and texts are compared by code point: "
-            "cast it to string, which is of the collation UTF8_BINARY"
+            f"column {column!r} is {kind.simpleString()}, but only the UTF8_BINARY collation is "
+            "supported: cast it to string"
         )
     found = _TYPES.get(name)
     if found is None:
-        instead = _INSTEAD.get(name, "is no column type: cast it to one, or store its text")
+        instead = _INSTEAD.get(name, "is not supported: cast it to a supported type, such as string")
         raise TypeMismatchError(f"column {column!r}: {kind.simpleString()} {instead.format(column)}")
     return found
 
@@ -160,29 +169,35 @@ def table_schema(
     partition_key: str | None = None,
     partition: Partition | None = None,
 ) -> TableSchema:
-    """Give the schema of a table for the rows of a Spark frame; ``store.create_table`` makes it.
+    """Derive a table schema from a Spark DataFrame, for use with ``store.create_table``.
 
     Parameters
     ----------
     name : str
+        The table name.
     frame : DataFrame or StructType
+        The source of column names and types. All non-key columns are nullable.
     primary_key : str or iterable of str
+        The primary key columns.
     partition_key : str, optional
-        By default the first column of the primary key.
+        Defaults to the first primary key column.
     partition : HashPartition or RangePartition, optional
+        Defaults to hash partitioning.
 
     Raises
     ------
     TypeMismatchError
-        If a column's type is none here; it names the substitute.
+        If a column's type is not supported. The message suggests an alternative.
     SpecError
-        If there is no key, or it is no column.
+        If neither key is specified.
+    UnknownColumnError
+        If a key column does not exist.
     """
     fields = getattr(frame, "schema", frame).fields
     keys = (primary_key,) if isinstance(primary_key, str) else tuple(primary_key)
     if partition_key is None:
         if not keys:
-            raise SpecError("a table needs a partition key: say partition_key, or primary_key")
+            raise SpecError("a table needs a partition key: pass partition_key or primary_key")
         partition_key = keys[0]
     names = [field.name for field in fields]
     keys, partition_key = (
@@ -250,16 +265,17 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
         kind = spark_type(definition.type)
         if not _is_readable_as(definition.type, field.dataType):
             raise TypeMismatchError(
-                f"column {field.name!r} of table {table.name!r} is {kind.simpleString()}, and the schema of "
-                f"the read says {field.dataType.simpleString()}: read it as it is, and cast it in Spark"
+                f"column {field.name!r} of table {table.name!r} is {kind.simpleString()}, but the read "
+                f"schema declares {field.dataType.simpleString()}: read it with the table's type and "
+                "cast it in Spark"
             )
         if definition.nullable and not field.nullable:
             # Spark would leave out what looks for NULL, and give other rows.
             raise TypeMismatchError(
-                f"column {field.name!r} of table {table.name!r} may be NULL, and the schema of the read says "
-                "NOT NULL: leave that out"
+                f"column {field.name!r} of table {table.name!r} is nullable: remove NOT NULL from the "
+                "read schema"
             )
-    return columns_of(table, asked.fieldNames(), "the schema of the read")
+    return columns_of(table, asked.fieldNames(), "the read schema")
 
 
 def check_write(
@@ -286,11 +302,11 @@ def check_write(
     TypeMismatchError
         For one that is missing, too many, twice or of another type.
     """
-    names = columns_of(table, frame.fieldNames(), "the frame")
+    names = columns_of(table, frame.fieldNames(), "the DataFrame")
     keys = table.primary_key or (table.partition_key,)
     if write in ("upsert", "update", "delete") and not table.primary_key:
         raise TypeMismatchError(
-            f"table {table.name!r} has no primary key, and {write} finds rows by it; insert or overwrite"
+            f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"
         )
     if columns is not None:
         wanted = columns_of(table, columns)
@@ -306,14 +322,14 @@ def check_write(
     for name in table.column_names:
         if name in required and name not in wanted:
             raise TypeMismatchError(
-                f"column {name!r} of table {table.name!r} is needed to {write} rows, "
-                "and is none of those named"
+                f"column {name!r} of table {table.name!r} is required to {write} rows: add it to the "
+                "option columns"
             )
     _check_names(names, wanted, table, write)
     if write == "update" and set(wanted) == set(keys):
         raise TypeMismatchError(
-            f"the frame has only the keys of table {table.name!r}, so there is nothing to update; "
-            "give the columns that are to change"
+            f"the DataFrame has only the key columns of table {table.name!r}, so there is nothing to "
+            "update; add the columns to change"
         )
     for field in frame.fields:
         definition = column_of(table, field.name)
@@ -325,8 +341,8 @@ def check_write(
         if not (fits(kind, target) or is_checked_by_value):
             meant = spark_type(definition.type).simpleString()
             raise TypeMismatchError(
-                f"column {field.name!r} of the frame is {field.dataType.simpleString()}, and of table "
-                f"{table.name!r} it is {meant}: cast it, as in col({field.name!r}).cast({meant!r})"
+                f"DataFrame column {field.name!r} is {field.dataType.simpleString()}, but table "
+                f"{table.name!r} expects {meant}: cast it, as in col({field.name!r}).cast({meant!r})"
             )
     return tuple(name for name in table.column_names if name in wanted)
 
@@ -334,12 +350,10 @@ def check_write(
 def _check_names(names: tuple[str, ...], wanted: tuple[str, ...], table: TableSchema, write: str) -> None:
     for name in names:
         if name not in wanted:
-            raise TypeMismatchError(
-                f"the frame has column {name!r}, which is not to be written ({write}): drop it"
-            )
+            raise TypeMismatchError(f"DataFrame column {name!r} is not used by this {write}: drop it")
     for name in wanted:
         if name not in names:
             raise TypeMismatchError(
-                f"the frame has no column {name!r}, which table {table.name!r} has; add it, or name "
-                "the columns that are to be written in the option columns"
+                f"the DataFrame is missing column {name!r} of table {table.name!r}; add it, or list "
+                "the columns to write in the option columns"
             )

@@ -124,7 +124,7 @@ def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: f
 
     context = TaskContext.get()
     if context is None:
-        raise StatementError("rows are staged by Spark's tasks, and this is none")
+        raise StatementError("rows can only be staged inside a Spark task")
     partition, attempt = context.partitionId(), context.taskAttemptId() & _ATTEMPT_BITS
     remaining = iter(batches)
     if ticket.is_committed:
@@ -199,7 +199,7 @@ def commit(
         with suppress(CrescandoError):
             # Its lease ends it, if this does not.
             abort(options, ticket)
-        more = f" (and {len(faults) - 1} partitions more)" if len(faults) > 1 else ""
+        more = f" ({len(faults)} partitions failed in total)" if len(faults) > 1 else ""
         partition, fault = faults[0]
         raise TypeMismatchError(
             f"nothing was written to {ticket.table!r}: partition {partition}: {fault}{more}"

@@ -151,8 +151,6 @@ def test_one_other_value_is_told(row: int, column: str, value: object) -> None:
 
 def test_rows_too_many_and_too_few_are_told() -> None:
     assert differences(frame(), frame().iloc[[0, 1, 3]], ["key"]) == ["row 2 is missing"]
-    assert differences(frame(), frame().iloc[[0, 1, 2, 3, 3]], ["key"]) == ["row 3 should not be there"]
+    assert differences(frame(), frame().iloc[[0, 1, 2, 3, 3]], ["key"]) == ["row 3 is unexpected"]
     assert differences(frame(), frame().iloc[:0], ["key"])[-1] == "row 3 is missing"
-    assert differences(frame(), frame().drop(columns="at"), ["key"]) == [
-        "column at is in one of the two only"
-    ]
+    assert differences(frame(), frame().drop(columns="at"), ["key"]) == ["column at is on one side only"]

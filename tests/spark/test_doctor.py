@@ -39,8 +39,8 @@ def test_a_good_host_has_no_fault(capsys: pytest.CaptureFixture[str]) -> None:
     ("package", "version", "grade", "text"),
     [
         ("pyspark", "3.3.1", "fault", "is older than 3.5"),
-        ("pyspark", "3.5.9", "warning", "has no format('crescando'), which needs 4.1"),
-        ("pyspark", "5.0.0", "warning", "is newer than what was tried"),
+        ("pyspark", "3.5.9", "warning", "does not support format('crescando'), which requires 4.1"),
+        ("pyspark", "5.0.0", "warning", "is newer than the tested versions"),
         ("pyspark", None, "fault", "is not installed"),
         ("pandas", "3.0.1", "fault", "versions below 3"),
         ("pyarrow", "15.0.0", "fault", "is older than 18"),
@@ -73,7 +73,7 @@ def test_without_java_nothing_of_spark_works(
     assert found("Java").grade == "fault"
     assert main(["doctor", "spark"]) == 1
     assert "set JAVA_HOME" in capsys.readouterr().out
-    with pytest.raises(SpecError, match=r"^Spark needs Java: JAVA_HOME is .* install a Java"):
+    with pytest.raises(SpecError, match=r"^Spark needs Java: .*JAVA_HOME.* install"):
         configure(SparkSession.builder)
 
 
@@ -81,7 +81,7 @@ def test_without_java_nothing_of_spark_works(
     ("script", "text"),
     [
         ("echo \"ModuleNotFoundError: No module named 'msgspec'\" >&2; exit 1", "No module named 'msgspec'"),
-        ("echo 3.9", "of Python 3.9, not"),
+        ("echo 3.9", "is Python 3.9, but the driver"),
     ],
 )
 def test_a_python_of_workers_that_does_not_know_us_is_told(
@@ -117,4 +117,4 @@ def test_paths_that_lead_nowhere_are_told(monkeypatch: pytest.MonkeyPatch, tmp_p
     assert found("interpreter").mend == "unset PYSPARK_PYTHON"
     monkeypatch.setenv("SPARK_HOME", str(tmp_path))
     homes = [each for each in doctor.examine_spark() if each.what == "pyspark" and each.grade == "fault"]
-    assert "there is no Spark in it" in homes[0].text
+    assert "not a Spark installation" in homes[0].text

@@ -98,11 +98,11 @@ def test_a_lookup_that_cannot_be_is_an_error_of_the_call(
     frame = spark.createDataFrame([(1, "x", 1.5)], "id bigint, name string, x double")
     with pytest.raises(TypeMismatchError, match=r"by the primary key of table .* \(id\), not by name"):
         lookup(frame, table, "name", columns=["price"], **at)
-    with pytest.raises(TypeMismatchError, match=r"has a column 'name' already: rename it"):
+    with pytest.raises(TypeMismatchError, match=r"already has a column 'name': rename it"):
         lookup(frame, table, "id", **at)
     with pytest.raises(UnknownColumnError, match="did you mean 'price'"):
         lookup(frame, table, "id", columns=["prise"], **at)
     with pytest.raises(UnknownColumnError, match="'idd'"):
         lookup(frame, table, "idd", columns=["price"], **at)
-    with pytest.raises(TypeMismatchError, match=r"is float64, and key column 'id' .* is int64: cast it"):
+    with pytest.raises(TypeMismatchError, match=r"is float64, but key column 'id' .* is int64: cast it"):
         lookup(frame, table, {"x": "id"}, columns=["price"], **at)

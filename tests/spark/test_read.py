@@ -220,7 +220,7 @@ def test_a_frame_that_is_used_after_its_lease_says_so(
     ("options", "text"),
     [
         ({"table": "nowhere"}, "UnknownTableError: no table is named 'nowhere'"),
-        ({"colums": "id"}, "SpecError: no option is named 'colums'; did you mean 'columns'"),
+        ({"colums": "id"}, "SpecError: unknown option 'colums'; did you mean 'columns'"),
         ({"columns": "id,nam"}, "UnknownColumnError: table .* has no column 'nam'; did you mean 'name'"),
         ({"where": "id >"}, "PredicateError"),
         ({"where": "idd > 5"}, "UnknownColumnError: .*'idd'"),

@@ -133,7 +133,7 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
     ("types", "write", "columns", "error", "text"),
     [
         ({**GOOD, "orign": "string"}, "insert", None, UnknownColumnError, "did you mean 'origin'"),
-        ({"id": "int"}, "insert", None, TypeMismatchError, "the frame has no column 'origin'"),
+        ({"id": "int"}, "insert", None, TypeMismatchError, "is missing column 'origin'"),
         ({**GOOD, "ORIGIN": "string"}, "insert", None, TypeMismatchError, "two columns 'origin'"),
         ({**GOOD, "seats": "double"}, "insert", None, TypeMismatchError, r"col\('seats'\)\.cast\('bigint'\)"),
         ({**GOOD, "seats": "void"}, "insert", None, TypeMismatchError, "has no type"),
@@ -142,7 +142,7 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
             "insert",
             None,
             TypeMismatchError,
-            "is bigint, and of table 'flights' it is int",
+            "is bigint, but table 'flights' expects int",
         ),
         (
             {**GOOD, "origin": spark.ArrayType(spark.StringType())},
@@ -151,12 +151,18 @@ def test_a_frame_of_the_tables_columns_in_any_order_is_written() -> None:
             TypeMismatchError,
             "is nested",
         ),
-        ({**GOOD, "origin": "timestamp_ntz"}, "insert", None, TypeMismatchError, "it is string"),
-        ({"origin": "string"}, "update", None, TypeMismatchError, "no column 'id'"),
+        ({**GOOD, "origin": "timestamp_ntz"}, "insert", None, TypeMismatchError, "expects string"),
+        ({"origin": "string"}, "update", None, TypeMismatchError, "missing column 'id'"),
         ({"id": "int"}, "update", None, TypeMismatchError, "nothing to update"),
-        (GOOD, "delete", None, TypeMismatchError, "'origin', which is not to be written"),
-        ({"id": "int"}, "insert", ("id",), TypeMismatchError, "column 'seats' of table 'flights' is needed"),
-        (GOOD, "insert", ("id", "seats"), TypeMismatchError, "'origin', which is not to be written"),
+        (GOOD, "delete", None, TypeMismatchError, "'origin' is not used by this"),
+        (
+            {"id": "int"},
+            "insert",
+            ("id",),
+            TypeMismatchError,
+            "column 'seats' of table 'flights' is required",
+        ),
+        (GOOD, "insert", ("id", "seats"), TypeMismatchError, "'origin' is not used by this"),
         (GOOD, "insert", ("id", "sets"), UnknownColumnError, "did you mean 'seats'"),
     ],
 )
@@ -187,7 +193,7 @@ def test_a_read_takes_the_columns_that_its_schema_names() -> None:
     assert check_read(frame(seats="long", id="int"), TABLE) == ("seats", "id")
     with pytest.raises(UnknownColumnError, match="did you mean 'seats'"):
         check_read(frame(seat="long"), TABLE)
-    with pytest.raises(TypeMismatchError, match="is bigint, and the schema of the read says int"):
+    with pytest.raises(TypeMismatchError, match="is bigint, but the read schema declares int"):
         check_read(frame(seats="int"), TABLE)
 
 
@@ -195,7 +201,7 @@ def test_a_read_is_not_told_that_nothing_is_null() -> None:
     """Spark would believe it, and take conditions for true or false that are not."""
     strict = spark.StructType().add("id", "integer", False)
     assert check_read(strict, TABLE) == ("id",)
-    with pytest.raises(TypeMismatchError, match=r"column 'origin' .* may be NULL, .* NOT NULL"):
+    with pytest.raises(TypeMismatchError, match=r"column 'origin' .* is nullable: remove NOT NULL"):
         check_read(strict.add("origin", "string", False), TABLE)
 
 

@@ -112,7 +112,7 @@ def test_a_job_is_done_once(spark: SparkSession, at: dict[str, str], table: Tabl
     assert [once(epoch, "hourly") for epoch in (0, 1, 1, 0, 2)] == [False, False, True, True, False]
     save(frame(spark, rows(10, 1)), at, table, job="nightly", write="upsert")
     assert there(table) == rows(10)
-    with pytest.raises(SpecError, match="say job"):
+    with pytest.raises(SpecError, match="epoch requires job"):
         load(frame(spark, rows(1)), table.name, epoch=1, **at)
 
 
@@ -162,7 +162,7 @@ def test_an_overwrite_is_seen_wholly_old_or_wholly_new(
 
 
 BAD_FRAMES = [
-    ("id bigint, amount bigint", (1, 2), TypeMismatchError, "the frame has no column 'note'"),
+    ("id bigint, amount bigint", (1, 2), TypeMismatchError, "is missing column 'note'"),
     (SCHEMA + ", extra int", (1, 2, "x", 3), UnknownColumnError, "has no column 'extra'"),
     ("id bigint, amount string, note string", (1, "2", "x"), TypeMismatchError, "cast it, as in"),
     ("id bigint, amount bigint, note array<string>", (1, 2, ["x"]), TypeMismatchError, "is nested"),
@@ -222,7 +222,7 @@ def test_a_job_of_no_name_is_told(spark: SparkSession, at: dict[str, str], table
     one = frame(spark, rows(1))
     with pytest.raises(StatementError, match="job is a name of 1 to"):
         load(one, table.name, job="x" * 1000, **at)
-    with pytest.raises(PySparkException, match="option job is a text"):
+    with pytest.raises(PySparkException, match="option job must be a non-empty string"):
         save(one, at, table, job=" ")
 
 
@@ -231,9 +231,9 @@ def test_a_job_of_no_name_is_told(spark: SparkSession, at: dict[str, str], table
     [
         ("ignore", {}, 'cannot be written in the "Ignore" mode'),
         ("errorifexists", {}, 'cannot be written in the "ErrorIfExists" mode'),
-        ("overwrite", {}, "confirm it by the option confirm_overwrite="),
-        ("append", {"write": "overwrite"}, "confirm it by the option confirm_overwrite="),
-        ("append", {"path": "x"}, "a table is no path"),
+        ("overwrite", {}, "confirm it with the option confirm_overwrite="),
+        ("append", {"write": "overwrite"}, "confirm it with the option confirm_overwrite="),
+        ("append", {"path": "x"}, "paths are not supported"),
         ("append", {"rul": "keep"}, "did you mean 'rule'"),
     ],
 )
