@@ -1,10 +1,10 @@
-"""Which kernels scan: NumPy's from the first moment on, compiled ones as soon as they are ready.
+"""Background compilation of the scan kernels.
 
-Rules of the file: nobody waits for a compiler. The first process on a machine
-has another one compile, at low priority, into a folder of ours; every process
-then loads what lies there, in a thread, in half a second. Where that is not
-possible (no numba, nowhere to write) the NumPy kernels stay, one line in the
-log says why, and every answer is the same.
+Scans use the NumPy kernels until the compiled ones are ready, so no query waits
+for the compiler. A low-priority subprocess compiles them once into a cache
+directory, and each process loads them from there in a thread. Without numba or
+a writable cache, the NumPy kernels stay in use and the reason is logged. Both
+sets of kernels return the same results.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from typing import Any
 from crescando.engine import kernels
 
 VARIABLE = "CRESCANDO_KERNELS"
-"""Environment variable: ``numpy`` or ``numba`` to insist, anything else for the better of the two."""
+"""Environment variable: ``numpy`` disables the compiled kernels."""
 
 _COMPILE_LIMIT_S = 900.0
 """A busy machine takes several minutes, and longer for whoever waits for another process to compile."""
@@ -41,18 +41,18 @@ _thread: threading.Thread | None = None
 
 
 def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
-    """Begin to make the compiled kernels ready, once in a process; returns at once.
+    """Start preparing the compiled kernels in the background, once per process.
 
     Parameters
     ----------
     compiles : bool
-        Whether to have them compiled if nobody has; else it is waited, in the thread,
-        until somebody has done it: the launcher does it once for all of its nodes.
+        Whether to compile the kernels if they are not cached. If False, the thread waits
+        for another process to do so; the launcher compiles once for all its nodes.
 
     Returns
     -------
     threading.Thread or None
-        The thread that does it, for those who want to wait; None if the NumPy kernels are to stay.
+        The background thread, or None if ``CRESCANDO_KERNELS=numpy``.
     """
     global _thread
     with _lock:
@@ -63,11 +63,11 @@ def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
 
 
 def folder() -> Path:
-    """Give where compiled kernels are kept, by what they depend on.
+    """Return the cache directory of the compiled kernels.
 
-    That is the sources, the interpreter, numba and the kind of machine; numba
-    itself tells processors apart inside, and finds nothing of a source that lies
-    elsewhere or is newer, however equal it is.
+    Its name depends on the sources, interpreter, numba version and architecture. Source
+    paths and modification times are included because numba ignores its cache when they
+    change. Numba itself distinguishes processor models within the directory.
     """
     sources = Path(kernels.__file__).resolve().parent
     digest = hashlib.blake2b(digest_size=8)
@@ -81,7 +81,7 @@ def folder() -> Path:
 
 
 def compiling() -> list[str] | None:
-    """Give the command that compiles the kernels; None if they are ready, or cannot or must not be."""
+    """Return the command that compiles the kernels, or None if they are cached, disabled or unavailable."""
     if os.environ.get(VARIABLE, "") == "numpy" or importlib.util.find_spec("numba") is None:
         return None
     place = folder()
@@ -91,7 +91,7 @@ def compiling() -> list[str] | None:
 def _warm(compiles: bool) -> None:
     try:
         if importlib.util.find_spec("numba") is None:
-            _log.info("numba is not installed: scanning with the NumPy kernels; answers are the same")
+            _log.info("numba is not installed: using the NumPy kernels; results are the same")
             return
         place = folder()
         place.mkdir(parents=True, exist_ok=True)
@@ -102,7 +102,7 @@ def _warm(compiles: bool) -> None:
                 _await_others(place)
         load(place)
     except Exception as error:  # noqa: BLE001  # Whatever is wrong with a compiler, the store goes on without.
-        _log.warning("scanning with the NumPy kernels, since the compiled ones cannot be had: %s", error)
+        _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
 
 
 def _compile_elsewhere(place: Path) -> None:
@@ -118,7 +118,7 @@ def _compile_elsewhere(place: Path) -> None:
     )
     if done.returncode:
         last = done.stderr.strip().splitlines()[-1:] or [f"exit code {done.returncode}"]
-        raise OSError(f"compiling failed: {last[0]}")
+        raise OSError(f"compilation failed: {last[0]}")
 
 
 def _await_others(place: Path) -> None:
@@ -126,12 +126,12 @@ def _await_others(place: Path) -> None:
     end_s = time.monotonic() + _COMPILE_LIMIT_S
     while not (place / _READY).exists():
         if time.monotonic() > end_s:
-            raise OSError(f"nobody has compiled them within {_COMPILE_LIMIT_S:.0f} s")
+            raise OSError(f"timed out after {_COMPILE_LIMIT_S:.0f} s waiting for the compiler process")
         time.sleep(_LOOK_S)
 
 
 def load(place: Path) -> None:
-    """Load the compiled kernels, or compile them into `place`, and put them in use."""
+    """Load and activate the compiled kernels, compiling them into `place` if necessary."""
     from numba import config
 
     # The setting is the process's; it is ours only while our own functions are made.
@@ -145,7 +145,7 @@ def load(place: Path) -> None:
 
 
 def main(place: Path) -> None:
-    """Compile into a folder, and mark it ready; of many who want to, one does and the others wait for it."""
+    """Compile the kernels into `place` and mark it ready. Concurrent callers wait for the first."""
     if hasattr(os, "nice"):
         os.nice(10)
     place.mkdir(parents=True, exist_ok=True)

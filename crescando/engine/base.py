@@ -1,8 +1,8 @@
-"""The contract of an engine, and the results it gives.
+"""The storage engine interface and its result types.
 
-An engine executes delivered operations in order, on the rows of the ring arcs
-it holds. Its outcome is a function of the operations and the rows alone: never
-of a clock, of chance, of other operations' presence or of its own layout.
+An engine executes operations in log order on the rows in its key ranges. Results
+must depend only on the operations and the rows, never on time, randomness,
+batching or the physical layout.
 """
 
 from __future__ import annotations
@@ -26,26 +26,27 @@ I64 = NDArray[np.int64]
 U64 = NDArray[np.uint64]
 
 OUTCOME_BYTES = 256
-"""What one outcome without rows takes, about."""
+"""Approximate size of an outcome without rows."""
 
 
 class Rows(msgspec.Struct, frozen=True, array_like=True):
-    """Answers of reads of one sender that share a shape.
+    """Result rows for one sender's reads that share a shape.
 
     Attributes
     ----------
     number, position : ndarray of int64, shape (n,)
+        Sequence number and log position of each read.
     scope : ndarray of int64, shape (n,)
         Index into `scopes`.
     scopes : tuple of Scope
     offsets : ndarray of int64, shape (n + 1,)
-        Rows ``offsets[i]:offsets[i + 1]`` of `columns` answer read i.
+        Rows ``offsets[i]:offsets[i + 1]`` of `columns` belong to read i.
     names : tuple of str
     columns : tuple of Column
     part : int
-        How many pieces of the first read's answer were given before.
+        Number of earlier result pages of the first read.
     has_more : bool
-        Whether the last read's answer goes on in the next piece.
+        Whether the result of the last read continues on the next page.
     """
 
     number: I64
@@ -60,30 +61,31 @@ class Rows(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def n_bytes(self) -> int:
-        """What they take in memory, about."""
+        """Approximate memory use in bytes."""
         values = sum(map(column_bytes, self.columns))
         return values + 32 * len(self.number) + 64 * len(self.scopes)
 
 
 class Partials(msgspec.Struct, frozen=True, array_like=True):
-    """Mergeable partial aggregates of reads of one sender that share a shape.
+    """Mergeable partial aggregates for one sender's reads that share a shape.
 
     Attributes
     ----------
     number, position : ndarray of int64, shape (n,)
+        Sequence number and log position of each read.
     scope : ndarray of int64, shape (n,)
         Index into `scopes`.
     scopes : tuple of Scope
     offsets : ndarray of int64, shape (n + 1,)
-        Groups ``offsets[i]:offsets[i + 1]`` are those of read i; one each if
-        the shape does not group.
+        Groups ``offsets[i]:offsets[i + 1]`` belong to read i. Without GROUP BY,
+        each read has one group.
     keys : tuple of Column
-        The grouping terms' values, one row per group; empty if the shape does not group.
+        Grouping keys, one row per group; empty without GROUP BY.
     states : tuple of States
         One per aggregate; merged by `engine.expressions.grouping`.
     part : int
     has_more : bool
-        As of `Rows`.
+        See `Rows`.
     """
 
     number: I64
@@ -97,38 +99,37 @@ class Partials(msgspec.Struct, frozen=True, array_like=True):
     has_more: bool = False
 
     def of_read(self, index: int) -> tuple[int, tuple[Column, ...], tuple[States, ...]]:
-        """Give the number of groups, the keys and the states of read `index`."""
+        """Return the group count, keys and states of read `index`."""
         start, stop = int(self.offsets[index]), int(self.offsets[index + 1])
         keys = tuple(key.slice(start, stop) for key in self.keys)
         return stop - start, keys, tuple(states.of_groups(start, stop) for states in self.states)
 
     @property
     def n_bytes(self) -> int:
-        """What they take in memory, about."""
+        """Approximate memory use in bytes."""
         values = sum(map(column_bytes, self.keys)) + sum(states.n_bytes for states in self.states)
         return values + 32 * len(self.number) + 64 * len(self.scopes)
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A read that met an erroneous row, or an operation whose schema changed."""
+    """An operation that failed and was not applied."""
 
     number: int
     position: int
     scope: Scope
     kind: str
-    """``read`` (an erroneous row), ``schema`` (it changed; prepare again), ``load`` (it is not in the right
-    state), ``repeat`` (its job's epoch was committed before) or ``invalid`` (no honest client sends
-    this); applied no in each case."""
+    """``read`` (row error), ``schema`` (schema changed; prepare again), ``load`` (wrong load state),
+    ``repeat`` (job epoch already committed) or ``invalid`` (malformed request)."""
     key: tuple[Scalar, ...]
     """The smallest key with an error, for ``read``."""
     text: str
 
 
 class Results(msgspec.Struct, frozen=True, array_like=True, tag="results"):
-    """Everything one execution gave to one sender."""
+    """The results of one execution for one sender."""
 
     process: ProcessId
-    """The storage process that answers."""
+    """The responding storage process."""
     to: ProcessId
     executed: int
     """Position up to which this process has executed."""
@@ -139,24 +140,25 @@ class Results(msgspec.Struct, frozen=True, array_like=True, tag="results"):
 
     @property
     def n_bytes(self) -> int:
-        """What they take in memory, about: exact for answers, by count for the rest."""
+        """Approximate memory use in bytes; failures count as a fixed size each."""
         written = sum(each.n_bytes for each in self.written)
         answers = sum(rows.n_bytes for rows in self.rows) + sum(each.n_bytes for each in self.partials)
         return answers + written + OUTCOME_BYTES * len(self.failed)
 
 
 class AccessPath(msgspec.Struct, frozen=True, array_like=True):
-    """One way to find the rows of an operation.
+    """One way to find the rows that match an operation.
 
     Attributes
     ----------
     text : str
-        What is looked at, with ``?`` for constants.
+        The condition tested, with ``?`` for constants.
     kind : str
-        ``point``, ``list``, ``range``, ``prefix``, ``composite`` or ``computed``: through an index
-        of the batch's constants; ``scan``: the predicate itself, on every row; ``key``: of rows given.
+        ``point``, ``list``, ``range``, ``prefix``, ``composite`` and ``computed`` probe an index
+        of the batch's constants. ``scan`` evaluates the predicate on every row. ``key`` looks up
+        the keys of the input rows.
     cost : float
-        Estimated time per row, in that of one look into an index.
+        Estimated cost per row, in index probes.
     """
 
     text: str
@@ -165,20 +167,20 @@ class AccessPath(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Explained(msgspec.Struct, frozen=True, array_like=True):
-    """How an engine would execute an operation.
+    """The execution plan of an operation.
 
     Attributes
     ----------
     statement, table : str
-        Kind of statement, and name.
+        Statement kind and table name.
     n_rows, n_blocks : int
-        What a scan reads here.
+        Rows and blocks that a scan reads in this engine.
     paths : tuple of AccessPath
-        The first is taken.
+        Candidate access paths; the first is used.
     kernels : str
-        ``numba``, ``numpy``, or ``python`` for an engine that has none.
+        ``numba``, ``numpy``, or ``python`` for an engine without kernels.
     fault : str
-        Why it would not execute it; everything else is empty then.
+        Why the operation cannot be executed. If set, all other fields are empty.
     """
 
     statement: str = ""
@@ -191,22 +193,21 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
-    """Some rows of one table on their way to another process; or what is known of loads beside their rows.
+    """A chunk of a range transfer: rows of one table, or the load records.
 
     Attributes
     ----------
     table, version : int
-        Of the schema that the columns follow.
+        Table id and schema version of the columns.
     position : ndarray of uint64, shape (n,)
         Ring positions.
     columns : tuple of Column, shape (n,)
-        Everything that is stored of a row: the schema's columns in its order and, of a
-        table without a primary key, its hidden key behind them.
+        All columns in schema order, followed by the hidden key if the table has no primary key.
     load : str
-        Of rows that are staged, by which load: they have the load's columns that the schema
-        still has, in the load's order, their hidden key as above, and their places in the load.
+        For staged rows, the name of their load. `columns` then holds the load's columns that
+        still exist, in the load's order, any hidden key, and each row's position in the load.
     records : LoadRecords or None
-        If given there is nothing else; comes before all rows.
+        If set, the chunk contains nothing else and precedes all rows.
     """
 
     table: int
@@ -218,20 +219,15 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
 
     @property
     def n_bytes(self) -> int:
-        """What it takes in memory, about."""
+        """Approximate memory use in bytes."""
         return self.position.nbytes + sum(map(column_bytes, self.columns))
 
 
 class Image(Protocol):
-    """The rows of some ring ranges as they were when it was taken: no later write shows in it.
+    """A snapshot of key ranges, unaffected by later writes.
 
-    Rows that loads have staged there are in it, and what is known of loads.
-
-    Attributes
-    ----------
-    n_rows, n_bytes : int
-        What it holds; bytes about.
-    n_pieces : int
+    It includes the rows staged in those ranges and the load records. ``n_rows``,
+    ``n_bytes`` and ``n_pieces`` are its row count, approximate size and chunk count.
     """
 
     @property
@@ -244,24 +240,24 @@ class Image(Protocol):
     def n_pieces(self) -> int: ...
 
     def piece(self, index: int) -> Piece:
-        """Give some of the rows; equal for equal indices, whenever it is asked for."""
+        """Return chunk `index`. Repeated calls return equal chunks."""
         ...
 
     def close(self) -> None:
-        """Let go of the memory that later writes had to leave alone; called once."""
+        """Release the memory retained for the snapshot. Called once."""
         ...
 
 
 class Strips(NamedTuple):
-    """Some rows of a pinned read, and where to go on.
+    """A result page of a pinned read, and the position of the next page.
 
     Attributes
     ----------
     names : tuple of str
     columns : tuple of Column
     strip, offset : int
-        The first row that is not given yet: in which strip, and behind how many of its rows. With an
-        offset above 0 the last strip goes on; behind the last one there is nothing left.
+        Sub-range and row offset of the next row. A positive offset means that the page ends
+        inside a sub-range. A position past the last sub-range marks the end of the result.
     """
 
     names: tuple[str, ...]
@@ -271,117 +267,114 @@ class Strips(NamedTuple):
 
 
 class PinnedRead(Protocol):
-    """One read of a part of a pinned table: first its rows are found, then they are given strip by strip."""
+    """A read of part of a pinned table: it scans first, then returns rows by sub-range."""
 
     @property
     def n_bytes(self) -> int:
-        """What it keeps in memory, about."""
+        """Approximate memory use in bytes."""
         ...
 
     def look(self) -> bool:
-        """Look at some more rows; says whether all have been looked at."""
+        """Scan more rows and return whether the scan is complete."""
         ...
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Give rows from a place on, about as many as weigh so much; called when all were looked at.
+        """Return about `bytes_max` bytes of rows from a position. Called after the scan is complete.
 
-        Where strips begin is the same wherever the table is pinned; in which order the rows of
-        one come is not.
+        Sub-range boundaries are the same on every replica; row order within a sub-range is not.
         """
         ...
 
 
 class ReadFault(NamedTuple):
-    """Why a pinned read fails as a whole: its erroneous row with the smallest key."""
+    """The failure of a pinned read: the row error with the smallest key."""
 
     key: tuple[Scalar, ...]
     text: str
 
 
 class PinnedTables(Protocol):
-    """Some tables as they were when they were pinned: no later write shows, whatever becomes of them.
+    """A snapshot of tables, unaffected by later writes and schema changes.
 
-    Attributes
-    ----------
-    schemas : tuple of TableSchema
+    ``schemas`` holds the table schemas at the time of the pin.
     """
 
     @property
     def schemas(self) -> tuple[TableSchema, ...]: ...
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
-        """Give how many rows a table has in some ranges, and what they take in bytes, about."""
+        """Return the row count and approximate bytes of a table in the given key ranges."""
         ...
 
     def read(
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> PinnedRead:
-        """Begin a read of the rows in a range, which is cut into strips of equal width.
+        """Start a read of a key range, split into `n_strips` sub-ranges of equal width.
 
         Raises
         ------
         StatementError
-            If it cannot be executed on the tables as they were.
+            If the statement is not valid for the pinned tables.
         """
         ...
 
     def close(self) -> None:
-        """Let go of the memory that later writes had to leave alone; called once."""
+        """Release the memory retained for the snapshot. Called once."""
         ...
 
 
 Cancelled = Callable[[], Collection[tuple[ProcessId, int]]]
-"""Gives the reads, by sender and number, for whose answers nobody waits any more: the same
-object as long as nothing has changed. Called between two blocks."""
+"""Returns the cancelled reads as (sender, number) pairs, and the same object until they change.
+Called between blocks."""
 
 
 class Engine(Protocol):
-    """Executes operations in order; see `crescando.engine.scan.engine` for the shared scan."""
+    """A storage engine, which executes operations in log order."""
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """State the ring arcs whose rows this engine holds: disjoint, ascending, not wrapping.
+        """Set the key ranges of this engine, which must be disjoint, ascending and not wrap around.
 
-        Called between two batches, and before any table exists. Rows stay where an old
-        arc and a new one overlap, however both are cut; all others are deleted, and what
-        is new is empty.
+        Called before the first table is created, and between batches. Rows in both the old and
+        the new ranges are kept, however the ranges are split. All other rows are deleted, and
+        added ranges start empty.
         """
         ...
 
     def beside(self, arcs: Sequence[KeyRange]) -> Engine:
-        """Give an engine for further arcs, with the same tables and no rows.
+        """Return a shadow engine for additional key ranges, with the same tables and no rows.
 
-        It lags behind: what this one executes from now on it executes later, catalog
-        changes included, until `adopt` or until it is dropped. The two may share memory
-        and are never used at the same time.
+        The shadow later replays everything this engine executes from now on, including catalog
+        changes, until it is adopted or discarded. The two may share memory and are never used
+        concurrently.
         """
         ...
 
     def take_in(self, piece: Piece) -> None:
-        """Add rows that another process's engine held, in arcs of this one."""
+        """Add a chunk transferred from another engine. Its rows must be in this engine's key ranges."""
         ...
 
     def adopt(self, other: Engine) -> None:
-        """Take over the arcs and rows of an engine that was made by `beside` and has caught up.
+        """Take over the key ranges and rows of a shadow engine that has caught up.
 
-        What both know of loads must be the same, unless this one has no arcs. The other one is not
-        used any more.
+        Both must have the same load records, unless this engine has no key ranges. The shadow
+        must not be used afterwards.
         """
         ...
 
     def image(self, scope: Scope) -> Image:
-        """Take an image of the rows in ranges that this engine holds; costs no copy of them."""
+        """Take a snapshot of some of this engine's key ranges, without copying rows."""
         ...
 
     def pin(self, tables: Sequence[int]) -> PinnedTables:
-        """Pin whole tables as they are now, those that exist; costs no copy of their rows."""
+        """Pin the current state of whole tables, without copying rows. Unknown tables are ignored."""
         ...
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
-        """Give how many rows it holds in some ranges, staged ones too, and what they take in bytes, about."""
+        """Return the row count and approximate bytes in the given key ranges, including staged rows."""
         ...
 
     def create_table(self, schema: TableSchema) -> None:
-        """Make an empty table with catalog ids set."""
+        """Create an empty table from a schema whose catalog ids are assigned."""
         ...
 
     def drop_table(self, table: int) -> None:
@@ -389,53 +382,51 @@ class Engine(Protocol):
         ...
 
     def alter_table(self, schema: TableSchema) -> None:
-        """Take a table's new schema: columns added (NULL in every row) or dropped."""
+        """Apply a new schema that adds or drops columns. Added columns are NULL in every row."""
         ...
 
     def execute(self, operations: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
-        """Execute operations, as if one at a time in ascending position.
+        """Execute operations as if one at a time, in log order.
 
         Parameters
         ----------
         operations : sequence of Operation, Operations, Interleaved or LoadStep
-            Ascending in position; writes above everything executed before, reads above
-            every write executed before. A run stands for its operations one after the
-            other, interleaved ones for theirs in the order of their places. The writes of
-            a transaction share a position and follow one another; if one of them cannot be
-            executed at all, none is. The steps of a load are told as
-            `engine.statement.load_steps.LoadStep` says.
+            In ascending log position. Writes follow everything executed earlier, and reads
+            follow every write executed earlier. A batch is equivalent to its operations in
+            order. The writes of a transaction are consecutive and share a position; if one
+            is invalid, none is executed. Load steps are reported as described in
+            `engine.statement.load_steps.LoadStep`.
         cancelled : callable, optional
-            Reads that it gives may be left unanswered; nothing else depends on it.
+            Returns the cancelled reads. Their results may be omitted; nothing else is affected.
 
         Returns
         -------
         list of Results
-            One per sender that has something to be told, and behind it one per
-            further piece of its long answers. Reads report over
-            their scope. Writes always report every owned arc they touch,
-            whatever their scope: the storage role keeps the counts and sends
-            those of the scope. `Results.process` is left to the role.
+            One per sender with results, followed by one per additional page of a large
+            result. Reads cover their scope. Writes report every owned key range they touch,
+            regardless of scope: the storage role keeps all counts and sends those in scope.
+            The storage role also sets `Results.process`.
         """
         ...
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
-        """Tell how an operation would be executed, without executing it; one that cannot be is a fault."""
+        """Return the plan of an operation without executing it. Errors go in `Explained.fault`."""
         ...
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
-        """Give the order-free digest of the logical rows in a ring range; staged ones are not in it."""
+        """Return an order-independent digest of the rows in a key range, excluding staged rows."""
         ...
 
     def digest_loads(self, key_range: KeyRange) -> bytes:
-        """Give the order-free digest of what loads have staged in a ring range, and of their records.
+        """Return an order-independent digest of the load records and the rows staged in a key range.
 
-        Engines that hold the range and have executed the same give the same.
+        Engines that hold the range and have executed the same operations return the same digest.
         """
         ...
 
     def statistics(self) -> dict[str, int]:
-        """Give counters: rows, bytes, scans, operations, staged_rows, loads, pinned_bytes, …
+        """Return counters such as rows, bytes, operations, staged_rows, loads and pinned_bytes.
 
-        Staged rows are counted in bytes, and not in rows; so is what is kept for pins only.
+        Staged rows and rows retained only for pins count towards ``bytes`` but not ``rows``.
         """
         ...

@@ -101,14 +101,14 @@ class Records:
         Refused
         """
         if not 0 < len(work.load) <= NAME_MAX or not 0 < len(work.job) <= NAME_MAX:
-            raise Refused("invalid", f"loads and jobs have names of 1 to {NAME_MAX} characters")
+            raise Refused("invalid", f"load and job names must have 1 to {NAME_MAX} characters")
         if work.epoch != AT_COMMIT:
             self.check_new(work.job, work.epoch)
         if work.load in self.loads:
-            raise Refused("load", f"load {work.load!r} is open already")
+            raise Refused("load", f"load {work.load!r} is already open")
         if len(self.loads) >= LOADS_MAX:
             raise Refused(
-                "load", f"{LOADS_MAX:,} loads are open, which is as many as may be; end some of them"
+                "load", f"the limit of {LOADS_MAX:,} open loads is reached; commit or abort some of them"
             )
         if schema is None:
             raise Refused("schema", f"table {work.table} does not exist")
@@ -128,9 +128,9 @@ class Records:
         Refused
         """
         if not 0 < len(job) <= NAME_MAX:
-            raise Refused("invalid", f"a job has a name of 1 to {NAME_MAX} characters")
+            raise Refused("invalid", f"a job name must have 1 to {NAME_MAX} characters")
         if not NO_EPOCH <= epoch < 1 << 63:
-            raise Refused("invalid", f"{epoch} is no epoch")
+            raise Refused("invalid", f"epoch {epoch} is out of range; use 0 to 2**63 - 1")
         known = self.jobs.get(job)
         if known is not None and known.epoch >= epoch:
             what = f"job {job!r}" if known.epoch == NO_EPOCH else f"epoch {known.epoch} of job {job!r}"
@@ -145,15 +145,13 @@ class Records:
         """
         found = self.loads.get(load)
         if found is None:
-            raise Refused("load", f"load {load!r} is not open: it was committed, aborted, or never begun")
+            raise Refused("load", f"load {load!r} is not open: it was committed, aborted or never started")
         schema = schemas(found.begin.table)
         if schema is None:
-            raise Refused("schema", f"table {found.begin.table} does not exist any more")
+            raise Refused("schema", f"table {found.begin.table} no longer exists")
         for column_id in found.begin.columns:
             if schema.column_by_id(column_id) is None:
-                raise Refused(
-                    "schema", f"column {column_id} of table {schema.name!r} does not exist any more"
-                )
+                raise Refused("schema", f"column {column_id} of table {schema.name!r} no longer exists")
         return found, schema
 
     def to_end(
@@ -169,21 +167,24 @@ class Records:
         load, schema = self.open(work.load, schemas)
         begin = load.begin
         if begin.epoch != AT_COMMIT and (begin.job, begin.epoch) != (work.job, work.epoch):
-            raise Refused("invalid", f"load {work.load!r} is of another job or epoch")
+            raise Refused("invalid", f"load {work.load!r} belongs to another job or epoch")
         is_strict = begin.write is LoadWrite.INSERT and begin.rule is LoadRule.FAIL
         if isinstance(work, Publish):
             if load.sealed_at < 0:
                 raise Refused("load", f"load {work.load!r} is not sealed")
             return load, schema
         if load.sealed_at >= 0 and isinstance(work, Commit):
-            raise Refused("load", f"load {work.load!r} is sealed, and is published or aborted")
+            raise Refused("load", f"load {work.load!r} is sealed; publish or abort it")
         if isinstance(work, Commit) and is_strict:
-            raise Refused("load", f"load {work.load!r} must be sealed, and is then published or aborted")
+            raise Refused("load", f"load {work.load!r} must be sealed first, then published or aborted")
         if isinstance(work, Seal) and not is_strict:
-            raise Refused("load", f"load {work.load!r} has another rule than {LoadRule.FAIL.value!r}")
+            raise Refused(
+                "load",
+                f"cannot seal load {work.load!r}: it is not an insert with rule {LoadRule.FAIL.value!r}",
+            )
         partitions = {partition for partition, _ in work.winners}
         if len(partitions) < len(work.winners):
-            raise Refused("invalid", "two attempts of one partition cannot both win")
+            raise Refused("invalid", "cannot commit two attempts of one partition")
         if not all(_is_attempt(*winner) for winner in work.winners):
             raise Refused("invalid", NO_ATTEMPT)
         return load, schema
@@ -211,7 +212,7 @@ def check_stage(work: Stage, begin: Begin, schema: TableSchema) -> None:
     if not _is_attempt(work.partition, work.attempt):
         raise Refused("invalid", NO_ATTEMPT)
     if not 0 <= work.chunk <= NUMBER_MAX:
-        raise Refused("invalid", f"chunks are numbers from 0 to {NUMBER_MAX}")
+        raise Refused("invalid", f"chunk numbers must be from 0 to {NUMBER_MAX}")
     try:
         validate_rows(begin.columns, schema, work.columns)
     except StaleShape as fault:
@@ -220,7 +221,7 @@ def check_stage(work: Stage, begin: Begin, schema: TableSchema) -> None:
         raise Refused("invalid", str(fault)) from fault
 
 
-NO_ATTEMPT = f"partitions are numbers from 0 to {PARTITION_MAX}, and attempts from 0 to {ATTEMPT_MAX}"
+NO_ATTEMPT = f"partition numbers must be from 0 to {PARTITION_MAX}, and attempts from 0 to {ATTEMPT_MAX}"
 
 
 def _is_attempt(partition: int, attempt: int) -> bool:

@@ -36,9 +36,9 @@ def check_pinned_read(
     except StaleShape as fault:
         raise StatementError(str(fault)) from fault
     if shape.kind is not Kind.READ or shape.is_grouped or shape.limit is not None:
-        raise StatementError("of a pinned table rows are read, without groups, aggregates, order and limit")
+        raise StatementError("pinned reads do not support writes, GROUP BY, aggregates, ORDER BY or LIMIT")
     if not 0 <= key_range.low <= key_range.high or not 0 < n_strips <= key_range.high - key_range.low + 1:
-        raise StatementError(f"{key_range} is no range of {n_strips} strips")
+        raise StatementError(f"cannot split {key_range} into {n_strips} sub-ranges")
     return plan
 
 

@@ -69,7 +69,7 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
         If it is malformed whatever the schema.
     """
     if shape.table != schema.id:
-        raise StaleShape(f"table {shape.table} is not {schema.id}")
+        raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _Walk(schema).shape(shape)
 
 
@@ -91,7 +91,7 @@ def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any
         if not parameter.many:
             _validate_scalar(parameter, value)
             if parameter == shape.limit and (value is None or value < 0):
-                raise StatementError(f"a limit is a number of rows, not {value}")
+                raise StatementError(f"LIMIT must be a non-negative number of rows, not {value}")
             continue
         if not isinstance(value, tuple):
             raise TypeMismatchError(f"parameter {parameter.index} must be a tuple of values")
@@ -170,7 +170,7 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
         If they are not of its types, or of different lengths.
     """
     if len(parameters) != len(column_ids):
-        raise StatementError(f"{len(column_ids)} columns are named and {len(parameters)} given")
+        raise StatementError(f"expected values for {len(column_ids)} columns, got {len(parameters)}")
     length = None
     for column_id, values in zip(column_ids, parameters, strict=True):
         definition = schema.column_by_id(column_id)
@@ -192,7 +192,7 @@ def validate_piece(piece: Piece, schema: TableSchema) -> None:
     InvariantError
         If it follows another version of the schema, or its columns are not those of this one.
     """
-    what = f"a piece of table {schema.name!r}"
+    what = f"a chunk of table {schema.name!r}"
     _check_version(what, piece, schema)
     kinds = [(column.name, column.type) for column in schema.columns]
     if not schema.primary_key:
@@ -208,7 +208,7 @@ def validate_staged(piece: Piece, schema: TableSchema, kinds: list[tuple[int, Da
     InvariantError
         If it follows another version of the schema, or its columns are not those.
     """
-    what = f"a staged piece of table {schema.name!r}"
+    what = f"a staged chunk of table {schema.name!r}"
     _check_version(what, piece, schema)
     _validate_kinds(what, piece, [(str(column_id), kind) for column_id, kind in kinds])
 
@@ -216,17 +216,19 @@ def validate_staged(piece: Piece, schema: TableSchema, kinds: list[tuple[int, Da
 def _check_version(what: str, piece: Piece, schema: TableSchema) -> None:
     if piece.version != schema.version:
         raise InvariantError(
-            f"{what} follows version {piece.version} of the schema, where {schema.version} is in force"
+            f"{what} has schema version {piece.version}, but the current version is {schema.version}"
         )
 
 
 def _validate_kinds(what: str, piece: Piece, kinds: list[tuple[str, DataType]]) -> None:
     positions, columns = piece.position, piece.columns
     if len(columns) != len(kinds) or positions.dtype != np.uint64 or positions.ndim != 1:
-        raise InvariantError(f"{what} has {len(columns)} columns of {len(kinds)}, or no ring positions")
+        raise InvariantError(
+            f"{what} has {len(columns)} columns (expected {len(kinds)}) or invalid ring positions"
+        )
     for (name, kind), column in zip(kinds, columns, strict=True):
         if column.type is not kind or len(column) != len(positions):
-            raise InvariantError(f"{what} has a column {name!r} of another type or length")
+            raise InvariantError(f"{what} has a column {name!r} of the wrong type or length")
         try:
             _validate_column(name, column)
         except TypeMismatchError as fault:
@@ -238,7 +240,7 @@ def _validate_column(name: str, column: Column) -> None:
     if values.dtype != PHYSICAL[column.type] or values.ndim != 1:
         raise TypeMismatchError(f"column {name!r} holds {values.dtype}, not {PHYSICAL[column.type]}")
     if valid is not None and (valid.dtype != np.bool_ or valid.shape != values.shape):
-        raise TypeMismatchError(f"column {name!r} has a validity mask of another shape")
+        raise TypeMismatchError(f"column {name!r} has a validity mask of the wrong type or shape")
     if not column.type.is_textual:
         return
     try:
@@ -246,7 +248,7 @@ def _validate_column(name: str, column: Column) -> None:
     except TypeMismatchError as fault:
         raise TypeMismatchError(f"column {name!r}: {fault}") from fault
     if len(column.texts) and column.texts.binary is not (column.type is DataType.BYTES):
-        raise TypeMismatchError(f"column {name!r} has a dictionary of other things than {column.type.value}")
+        raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     if not kernels.active().codes.are_within(np.ascontiguousarray(values), mask, len(column.dictionary)):
         raise TypeMismatchError(f"column {name!r} has codes outside its dictionary")
@@ -263,7 +265,7 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
         If a row could not be what the load says.
     """
     if len(set(begin.columns)) != len(begin.columns):
-        raise StatementError("a column is given twice")
+        raise StatementError("a column is specified twice")
     given = set()
     for column_id in begin.columns:
         column = schema.column_by_id(column_id)
@@ -273,17 +275,17 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
     name, write = f"table {schema.name!r}", begin.write
     missing = schema.key_columns - given
     if missing:
-        raise StatementError(f"key column {min(missing)!r} of {name} is not given")
+        raise StatementError(f"key column {min(missing)!r} of {name} is missing")
     if not schema.primary_key and write not in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
-        raise StatementError(f"{name} has no primary key to {write.value} by")
+        raise StatementError(f"{name} has no primary key, which {write.value} requires")
     if write is LoadWrite.DELETE and given != schema.key_columns:
-        raise StatementError(f"rows of {name} are deleted by their keys; other columns are not given")
+        raise StatementError(f"a bulk delete from {name} takes only key columns; remove the others")
     if write is LoadWrite.UPDATE and given == schema.key_columns:
-        raise StatementError(f"nothing but keys of {name} is given, which are not updated")
+        raise StatementError(f"a bulk update of {name} requires at least one non-key column")
     if write in (LoadWrite.INSERT, LoadWrite.OVERWRITE):
         lacking = [each.name for each in schema.columns if not each.nullable and each.name not in given]
         if lacking:
-            raise StatementError(f"column {lacking[0]!r} of {name} is not nullable and not given")
+            raise StatementError(f"column {lacking[0]!r} of {name} is not nullable and must be supplied")
 
 
 class _Walk:
@@ -319,12 +321,12 @@ class _Walk:
         """Check that the shape has the parts its kind needs and no others."""
         outputs = (shape.projections, shape.aggregates, shape.group_by, shape.assignments, shape.columns)
         if max(map(len, (*outputs, shape.order, shape.returning))) > OUTPUTS_MAX:
-            raise StatementError(f"a statement has at most {OUTPUTS_MAX} outputs")
+            raise StatementError(f"a statement can have at most {OUTPUTS_MAX} outputs")
         names = [projection.name for projection in shape.projections]
         names += [aggregate.name for aggregate in shape.aggregates]
         names += [returned.name for returned in shape.returning]
         if sum(map(len, names)) > NAMES_MAX:
-            raise StatementError(f"the names of the outputs have more than {NAMES_MAX} characters together")
+            raise StatementError(f"output names exceed {NAMES_MAX} characters in total; use shorter aliases")
         wanted = {
             Kind.READ: (bool(shape.projections), bool(shape.aggregates), bool(shape.group_by), False, False),
             Kind.UPDATE: (False, False, False, True, False),
@@ -333,11 +335,11 @@ class _Walk:
             Kind.UPSERT: (False, False, False, False, True),
         }[shape.kind]
         if tuple(map(bool, outputs)) != wanted or (shape.projections and shape.is_grouped):
-            raise StatementError(f"a {shape.kind.value} statement has other parts than its kind takes")
+            raise StatementError(f"{shape.kind.value} statement has missing or unsupported clauses")
         if shape.kind is Kind.READ:
             self._read(shape)
         elif shape.order or shape.limit is not None:
-            raise StatementError("only a read has an order or a limit")
+            raise StatementError("only a read can have ORDER BY or LIMIT")
         if shape.kind in (Kind.INSERT, Kind.UPSERT):
             self._insert(shape)
         assigned = [assignment.column for assignment in shape.assignments]
@@ -346,39 +348,39 @@ class _Walk:
 
     def _read(self, shape: Shape) -> None:
         if not (shape.projections or shape.is_grouped):
-            raise StatementError("a read has no output column")
+            raise StatementError("a read requires at least one output column")
         if shape.returning:
-            raise StatementError("only a write returns what it changed")
+            raise StatementError("only a write can have RETURNING")
         if shape.order and shape.limit is None:
-            raise StatementError("an order without a limit is the client's business")
+            raise StatementError("ORDER BY without LIMIT must be applied by the client")
         if any(not 0 <= sort.output < len(shape.projections) for sort in shape.order):
-            raise StatementError("an order names an output column that there is not")
+            raise StatementError("ORDER BY refers to an output column that does not exist")
         if shape.limit is None:
             return
         if shape.is_grouped:
-            raise StatementError("groups are limited by the client, when it has them all")
+            raise StatementError("LIMIT on groups must be applied by the client")
         if self._parameter(shape.limit, many=False) is not DataType.INT64:
-            raise TypeMismatchError("a limit is an int64")
+            raise TypeMismatchError("LIMIT must be an int64")
 
     def _insert(self, shape: Shape) -> None:
         if shape.where is not None:
-            raise StatementError(f"{shape.kind.value} has no predicate")
+            raise StatementError(f"{shape.kind.value} does not take a predicate")
         if len(set(shape.columns)) != len(shape.columns):
-            raise StatementError("a column is given twice")
+            raise StatementError("a column is specified twice")
         names = {self._column(column_id).name for column_id in shape.columns}
         missing = self.schema.key_columns - names
         if missing:
-            raise StatementError(f"key column {min(missing)!r} is not given")
+            raise StatementError(f"key column {min(missing)!r} is missing")
         if shape.kind is Kind.UPSERT and not self.schema.primary_key:
-            raise StatementError(f"table {self.schema.name!r} has no primary key to upsert by")
+            raise StatementError(f"table {self.schema.name!r} has no primary key, which upsert requires")
 
     def term(self, term: Term, depth: int = 1) -> DataType:
         """Check one term and give its type."""
         self.n_nodes += 1
         if self.n_nodes > NODES_MAX:
-            raise PredicateError(f"a statement has at most {NODES_MAX} nodes")
+            raise PredicateError(f"a statement can have at most {NODES_MAX} nodes; simplify it")
         if depth > DEPTH_MAX:
-            raise PredicateError(f"a term nests at most {DEPTH_MAX} deep")
+            raise PredicateError(f"an expression can nest at most {DEPTH_MAX} deep; simplify it")
         if isinstance(term, ColumnRef):
             if self._column(term.column).type is not term.type:
                 raise StaleShape(f"column {term.column} is not {term.type.value}")
@@ -395,7 +397,7 @@ class _Walk:
 
     def _parameter(self, term: Parameter, *, many: bool) -> DataType:
         if term.many is not many:
-            raise PredicateError("a list of values stands only at the right of IN")
+            raise PredicateError("a list of values is allowed only on the right of IN")
         if not 0 <= term.index < PARAMETERS_MAX:
             raise PredicateError(f"parameter {term.index} is out of bounds")
         return term.type
@@ -412,5 +414,5 @@ class _Walk:
                 kinds.append(self.term(argument, depth + 1))
         found = result_type(term.op, kinds, term.type if term.op == CAST else None)
         if found is not term.type:
-            raise TypeMismatchError(f"{term.op!r} gives {found.value}, not {term.type.value}")
+            raise TypeMismatchError(f"{term.op!r} returns {found.value}, not {term.type.value}")
         return found

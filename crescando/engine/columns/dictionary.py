@@ -240,7 +240,7 @@ class Pool:
             )
             if n_texts > first:
                 if n_texts > CODES_MAX:
-                    raise InvariantError(f"a column has at most {CODES_MAX} distinct texts")
+                    raise InvariantError(f"a column can hold at most {CODES_MAX} distinct strings")
                 self._n_texts = self._n_placed = int(n_texts)
                 self._texts = None
             if done == 0:
@@ -321,7 +321,7 @@ class Pool:
 
     def _check_kind(self, texts: Texts | Pool) -> None:
         if texts.binary is not self.binary and len(texts):
-            raise InvariantError("strings and bytes do not share a pool")
+            raise InvariantError("strings and bytes cannot share a dictionary")
 
     def _find(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
         self._place()

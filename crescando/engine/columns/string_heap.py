@@ -67,11 +67,11 @@ class Texts(Sequence[Any]):
         try:
             data, lengths = (_joined_bytes if binary else _joined_strings)(listed)
         except TypeError as error:
-            raise TypeMismatchError("a list of texts holds strings only, or bytes only") from error
+            raise TypeMismatchError("a string list must contain only str or only bytes values") from error
         except UnicodeEncodeError as error:
             faulty = next(text for text in listed if any("\ud800" <= each <= "\udfff" for each in text))
             raise TypeMismatchError(
-                f"the text {faulty!r} holds a lone surrogate and is not Unicode"
+                f"string {faulty!r} contains a lone surrogate and is not valid Unicode"
             ) from error
         found = Texts(data, offsets_of(lengths), binary)
         # Who made them may want them back, as in one process.
@@ -93,7 +93,7 @@ class Texts(Sequence[Any]):
         n = len(self)
         at = place + n if place < 0 else place
         if not 0 <= at < n:
-            raise IndexError(f"there is no text {place} of {n}")
+            raise IndexError(f"index {place} is out of range for a list of {n} strings")
         data = self.heap[int(self.offsets[at]) : int(self.offsets[at + 1])].tobytes()
         return data if self.binary else data.decode()
 
@@ -229,16 +229,16 @@ class Texts(Sequence[Any]):
                 np.ascontiguousarray(heap), np.ascontiguousarray(offsets)
             )
         if found == UNFIT:
-            raise TypeMismatchError("a list of texts has offsets that do not fit it")
+            raise TypeMismatchError("string list has invalid offsets")
         if self.binary or found == PLAIN_ASCII:
             return
         borders = offsets[offsets < len(heap)]
         try:
             heap.tobytes().decode()
         except UnicodeDecodeError as error:
-            raise TypeMismatchError(f"a text is not UTF-8: {error}") from error
+            raise TypeMismatchError(f"string is not UTF-8: {error}") from error
         if bool(((heap[borders] & 0xC0) == 0x80).any()):
-            raise TypeMismatchError("a text is not UTF-8: it begins within a code point")
+            raise TypeMismatchError("string is not UTF-8: it starts inside a code point")
 
     def to_wire(self) -> bytes:
         """Give the list as it travels."""
@@ -263,12 +263,12 @@ class Texts(Sequence[Any]):
             If the data is too short, or has offsets of an unknown width.
         """
         if len(data) < 10 or data[0] > 1 or data[1] not in (4, 8):
-            raise ValueError("a list of texts has an unknown head")
+            raise ValueError("string list has an unknown header")
         count = int.from_bytes(data[2:10], "little") + 1
         dtype = np.dtype("<u4") if data[1] == 4 else np.dtype("<i8")
         stop = 10 + count * dtype.itemsize
         if stop > len(data):
-            raise ValueError("a list of texts is cut off")
+            raise ValueError("string list is truncated")
         offsets = np.frombuffer(data, dtype, count, 10)
         return Texts(np.frombuffer(data, np.uint8, -1, stop), offsets, bool(data[0]))
 

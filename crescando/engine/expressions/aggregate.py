@@ -185,7 +185,7 @@ class Accumulator:
             If they are of another aggregate.
         """
         if (states.function, states.type) != (self._function, self._kind):
-            raise ValueError("only partial states of one aggregate are merged")
+            raise ValueError("cannot merge partial states of different aggregates")
         values = None if states.values is None else from_column(states.values)
         self._hold(states.group + first, states.limb, states.digit, values)
 
@@ -362,7 +362,7 @@ def merge_states(states: Sequence[States], numbers: Sequence[I64]) -> States:
         If there are none, or they are of different aggregates.
     """
     if not states:
-        raise ValueError("at least one partial state is merged")
+        raise ValueError("merging requires at least one partial state")
     accumulator = Accumulator(states[0].function, states[0].type)
     for piece, number in zip(states, numbers, strict=True):
         accumulator.add_states(

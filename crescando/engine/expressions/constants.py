@@ -113,7 +113,9 @@ class Constants:
     def _lists_of(self, parameter: Parameter) -> Iterator[Any]:
         for piece in self._given:
             if isinstance(piece, Operations):
-                raise TypeMismatchError("a run of operations has single values; send IN lists one by one")
+                raise TypeMismatchError(
+                    "a columnar batch takes only scalar parameters; send IN lists individually"
+                )
             for row in piece:
                 yield row[parameter.index]
 
@@ -137,16 +139,18 @@ def _scalar(pieces: list[Piece], parameter: Parameter) -> Value:
 
 def _check_column(column: Column, kind: DataType) -> None:
     if column.type is not kind:
-        raise TypeMismatchError(f"a column of {kind.value} is expected, not of {column.type.value}")
+        raise TypeMismatchError(f"expected a column of type {kind.value}, not {column.type.value}")
     if column.values.dtype != PHYSICAL[kind]:
-        raise TypeMismatchError(f"a column of {kind.value} holds {PHYSICAL[kind]}, not {column.values.dtype}")
+        raise TypeMismatchError(
+            f"a column of type {kind.value} must hold {PHYSICAL[kind]}, not {column.values.dtype}"
+        )
     if kind.is_textual and len(column):
         column.texts.check()
         if len(column.texts) and column.texts.binary is not (kind is DataType.BYTES):
-            raise TypeMismatchError(f"a dictionary holds other things than {kind.value}")
+            raise TypeMismatchError(f"dictionary contains values that are not of type {kind.value}")
         codes = column.values if column.valid is None else column.values[column.valid]
         if len(codes) and not (int(codes.min()) >= 0 and int(codes.max()) < len(column.dictionary)):
-            raise TypeMismatchError("codes of a string column lie outside its dictionary")
+            raise TypeMismatchError("string column has codes outside its dictionary")
     if kind.is_decimal and beyond(column.values, kind).any():
         raise TypeMismatchError(f"a constant does not fit {kind.value}")
 
@@ -177,7 +181,7 @@ def as_value(items: list[Any], kind: DataType) -> Value:
         filler = accepted()
         items = [filler if item is None else item for item in items]
     if found - {accepted}:
-        raise TypeMismatchError(f"constants of type {kind.value} are {accepted.__qualname__} objects")
+        raise TypeMismatchError(f"constants of type {kind.value} must be {accepted.__qualname__} objects")
     if kind.is_textual:
         pool, codes = interned(Texts.of(items), kind)
         return Value(kind, codes, valid, None, pool)

@@ -1,10 +1,9 @@
-"""The smallest complete engine: a dictionary per table, rows evaluated one at a time.
+"""The reference engine: one dictionary per table, evaluated one row at a time.
 
-Rules of the package: nothing is clever, so that it can be believed. It serves
-as a reference for faster engines, wherever storage is not what is measured or
-tested, and as an example for authors of engines. With the scan it shares the
-vocabulary and what is exact by construction (ring positions, aggregate
-states, digests, validation), but no evaluation of terms.
+It is kept simple so that faster engines can be checked against it. It also serves
+tests and benchmarks of other layers, and as an example for engine authors. It
+shares types, ring positions, aggregate states, digests and validation with the
+scan engine, but evaluates expressions independently.
 
 Entry point: `KvEngine`.
 Reading order: engine, table, scalar, operators.

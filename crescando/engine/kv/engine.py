@@ -1,4 +1,4 @@
-"""The engine around the tables: batches, refused operations, answers by sender."""
+"""The reference engine: validates and executes operations, and groups results by sender."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ _COUNTERS = (
 
 
 class KvEngine:
-    """An engine that keeps a dictionary per table; see `engine.base.Engine`."""
+    """The reference implementation of `Engine`, with one dictionary per table."""
 
     def __init__(self) -> None:
         self._arcs: tuple[KeyRange, ...] = ()
@@ -66,16 +66,16 @@ class KvEngine:
         self._pins: tuple[weakref.ref[KvPin], ...] = ()
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """State the ring arcs whose rows this engine holds; see `engine.base.Engine.set_arcs`."""
+        """Set the key ranges of this engine; see `Engine.set_arcs`."""
         self._arcs = checked_arcs(arcs)
         for table in self._tables.values():
             table.set_arcs(self._arcs)
         self._loads.set_arcs(self._arcs)
 
     def beside(self, arcs: Sequence[KeyRange]) -> KvEngine:
-        """Give an engine for further arcs; see `engine.base.Engine.beside`."""
+        """Return a shadow engine for additional key ranges; see `Engine.beside`."""
         if self._main is not None:
-            raise InvariantError("an engine beside another one has none beside itself")
+            raise InvariantError("a shadow engine cannot create another shadow engine")
         other = KvEngine()
         other._main = self
         other.set_arcs(arcs)
@@ -84,25 +84,25 @@ class KvEngine:
         return other
 
     def take_in(self, piece: Piece) -> None:
-        """Add rows that another process's engine held; see `engine.base.Engine.take_in`."""
+        """Add a chunk transferred from another engine; see `Engine.take_in`."""
         if piece.records is not None:
             self._loads.take(piece.records)
             return
         table = self._tables.get(piece.table)
         if table is None:
-            raise InvariantError(f"a piece of table {piece.table} came, which does not exist")
+            raise InvariantError(f"received a chunk of table {piece.table}, which does not exist")
         if piece.load:
             self._loads.take_in(piece)
             return
         take_in(table, piece)
 
     def adopt(self, other: Engine) -> None:
-        """Take over the arcs and rows of an engine beside this one; see `engine.base.Engine.adopt`."""
+        """Take over the key ranges and rows of a shadow engine; see `Engine.adopt`."""
         if not isinstance(other, KvEngine) or other._main is not self:
-            raise InvariantError("an engine adopts only what was made beside it")
+            raise InvariantError("an engine can adopt only its own shadow engine")
         schemas, others = ({i: t.schema for i, t in each._tables.items()} for each in (self, other))
         if schemas != others:
-            raise InvariantError("the engine beside has not caught up: its tables or schemas differ")
+            raise InvariantError("the shadow engine has not caught up: its tables or schemas differ")
         self._loads.merge(other._loads)
         self._arcs = checked_arcs(sorted((*self._arcs, *other._arcs)))
         for table_id, table in self._tables.items():
@@ -112,25 +112,25 @@ class KvEngine:
         other._tables, other._arcs, other._main = {}, (), None
 
     def image(self, scope: Scope) -> KvImage:
-        """Take an image of the rows in some ring ranges; see `engine.base.Engine.image`."""
+        """Take a snapshot of key ranges; see `Engine.image`."""
         check_held(scope, self._arcs)
         return KvImage(self._tables.values(), scope, self._loads)
 
     def pin(self, tables: Sequence[int]) -> KvPin:
-        """Pin whole tables as they are now; see `engine.base.Engine.pin`."""
+        """Pin the current state of whole tables; see `Engine.pin`."""
         pin = KvPin([self._tables[table] for table in tables if table in self._tables], self._plan)
         self._pins = (*(each for each in self._pins if each() is not None), weakref.ref(pin))
         return pin
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
-        """Give rows and bytes of some ranges; see `engine.base.Engine.weigh`."""
+        """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
         image = KvImage(self._tables.values(), scope, self._loads)
         return image.n_rows, image.n_bytes
 
     def create_table(self, schema: TableSchema) -> None:
-        """Make an empty table with catalog ids set."""
+        """Create an empty table; see `Engine.create_table`."""
         if schema.id in self._tables:
-            raise InvariantError(f"table {schema.id} exists already")
+            raise InvariantError(f"table {schema.id} already exists")
         self._tables[schema.id] = KvTable(schema, self._arcs)
 
     def drop_table(self, table: int) -> None:
@@ -139,12 +139,12 @@ class KvEngine:
         self._loads.changed(table)
 
     def alter_table(self, schema: TableSchema) -> None:
-        """Take a table's next schema; see `engine.base.Engine.alter_table`."""
+        """Apply a new schema to a table; see `Engine.alter_table`."""
         self._tables[schema.id].alter(schema)
         self._loads.changed(schema.id)
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
-        """Execute operations one at a time; see `engine.base.Engine.execute`."""
+        """Execute operations in log order; see `Engine.execute`."""
         if not entries:
             return []
         answers: dict[ProcessId, _Answers] = {}
@@ -175,7 +175,7 @@ class KvEngine:
             self._execute(operation, plan, told)
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
-        """Tell how an operation would be executed; see `engine.base.Engine.explain`."""
+        """Return the plan of an operation; see `Engine.explain`."""
         table = self._tables.get(shape.table)
         if table is None:
             return Explained(fault=f"table {shape.table} does not exist")
@@ -183,20 +183,20 @@ class KvEngine:
         return Explained(shape.kind.value, table.schema.name, len(table), 1, (path,), "python")
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
-        """Give the order-free digest of the logical rows in a ring range."""
+        """Return an order-independent digest of the rows in a key range; see `Engine.digest`."""
         return digest_columns(self.export(table, key_range))
 
     def digest_loads(self, key_range: KeyRange) -> bytes:
-        """Give the digest of what loads have staged; see `engine.base.Engine.digest_loads`."""
+        """Return a digest of the load records and staged rows; see `Engine.digest_loads`."""
         return self._loads.digest(key_range)
 
     def export(self, table: int, key_range: KeyRange) -> tuple[Column, ...]:
-        """Give all columns, in the schema's order, of the rows in a ring range.
+        """Return the rows in a key range as columns in schema order.
 
         Raises
         ------
         KeyError
-            If there is no such table.
+            If the table does not exist.
         """
         found = self._tables[table]
         rows = [row.values for row in found.rows_in((key_range,))]
@@ -206,7 +206,7 @@ class KvEngine:
         )
 
     def statistics(self) -> dict[str, int]:
-        """Give counters: rows, bytes (an estimate), cycles, operations, rows written, rows scanned."""
+        """Return counters: rows, estimated bytes, cycles, operations, rows written and rows scanned."""
         tables = list(self._tables.values())
         pinned = sum(pin.n_bytes for each in self._pins if (pin := each()) is not None)
         n_values = sum(len(table) * len(table.schema.columns) for table in tables)

@@ -193,7 +193,7 @@ class KvLoads:
         if not self._arcs:
             self.take(other.records())
         elif self.records() != other.records():
-            raise InvariantError("the engine beside has not caught up: it knows other loads")
+            raise InvariantError("the shadow engine has not caught up: its load records differ")
         for load, hidden in other._hidden.items():
             self._hidden[load].rows.update(hidden.rows)
             self._hidden[load].hidden_keys.update(hidden.hidden_keys)
@@ -390,14 +390,16 @@ class KvLoads:
         hidden = self._hidden.get(piece.load)
         schema = self._schema(piece.table)
         if hidden is None or schema is None:
-            raise InvariantError(f"rows of load {piece.load!r} came, which is not open")
+            raise InvariantError(f"received rows of load {piece.load!r}, which is not open")
         kinds = hidden.kinds(schema)
         validate_staged(piece, schema, kinds)
         columns = zip(kinds, piece.columns, strict=True)
         lists = {column_id: column.to_list() for (column_id, _), column in columns}
         for row, ring in enumerate(piece.position.tolist()):
             if not lies_in(ring, self._arcs):
-                raise InvariantError(f"staged rows of table {schema.name!r} lie outside the arcs")
+                raise InvariantError(
+                    f"staged rows of table {schema.name!r} are outside the expected key ranges"
+                )
             values: dict[int, Any] = {column_id: items[row] for column_id, items in lists.items()}
             at = values.pop(-3), values.pop(-4), ring
             if not schema.primary_key:

@@ -57,7 +57,9 @@ class KvImage:
     def piece(self, index: int) -> Piece:
         """Give some of the rows; see `engine.base.Image.piece`."""
         if not 0 <= index < self.n_pieces or self._is_closed:
-            raise InvariantError(f"an open image of {self.n_pieces} pieces was asked for number {index}")
+            raise InvariantError(
+                f"cannot read chunk {index} of {self.n_pieces}: out of range, or the snapshot is closed"
+            )
         if index < len(self._head):
             return self._head[index]
         index -= len(self._head)

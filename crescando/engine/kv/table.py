@@ -151,9 +151,7 @@ class KvTable:
             If one lies outside the arcs; none is added then.
         """
         if any(self._arc_of(row.position) < 0 for row in rows):
-            raise InvariantError(
-                f"rows of table {self.schema.name!r} lie outside the arcs that they should lie in"
-            )
+            raise InvariantError(f"rows of table {self.schema.name!r} are outside the expected key ranges")
         self._rows.update((identity(row.key), row) for row in rows)
 
     def adopt(self, other: KvTable, arcs: Sequence[KeyRange]) -> None:

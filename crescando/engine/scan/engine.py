@@ -1,8 +1,8 @@
-"""The engine that answers by scanning: tables, batches, plans (RB13 §3.1).
+"""The shared-scan engine.
 
-Rules of the file: a batch is executed as if one operation at a time, in order,
-and shares one pass over each table it names (see `engine.scan.cycle`). What a client
-sends is checked here, before anything runs; a faulty operation fails alone.
+A batch executes as if one operation at a time, in order, but shares one pass over
+each table (see `engine.scan.cycle`). Operations are validated first, and an
+invalid operation does not affect the others.
 """
 
 from __future__ import annotations
@@ -56,16 +56,16 @@ _COUNTERS = (
 
 
 class ScanEngine:
-    """An engine that answers by scanning; see `engine.base.Engine`.
+    """The shared-scan implementation of `Engine`.
+
+    The parameters affect only performance, never results.
 
     Parameters
     ----------
     block_rows : int, optional
         Rows per block; by default chosen for each pass.
     workers : Workers, optional
-        Who scans; by default the caller's thread.
-
-    Both change the time and nothing else.
+        The threads that scan; by default the calling thread.
     """
 
     def __init__(self, block_rows: int | None = None, workers: Workers = IN_TURN) -> None:
@@ -86,7 +86,7 @@ class ScanEngine:
         """By table; none where rows, columns or texts go, since a sample may keep texts alive."""
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """State the ring arcs whose rows this engine holds; see `engine.base.Engine.set_arcs`."""
+        """Set the key ranges of this engine; see `Engine.set_arcs`."""
         self._samples.clear()
         self._arcs = checked_arcs(arcs)
         for table in self._tables.values():
@@ -95,9 +95,9 @@ class ScanEngine:
         self._untidy.update(self._tables)
 
     def beside(self, arcs: Sequence[KeyRange]) -> ScanEngine:
-        """Give an engine for further arcs; see `engine.base.Engine.beside`."""
+        """Return a shadow engine for additional key ranges; see `Engine.beside`."""
         if self._main is not None:
-            raise InvariantError("an engine beside another one has none beside itself")
+            raise InvariantError("a shadow engine cannot create another shadow engine")
         other = ScanEngine(self._block_rows, self._workers)
         other._main = self
         # What depends on schemas alone is the same for both.
@@ -108,21 +108,21 @@ class ScanEngine:
         return other
 
     def take_in(self, piece: Piece) -> None:
-        """Add rows that another process's engine held; see `engine.base.Engine.take_in`."""
+        """Add a chunk transferred from another engine; see `Engine.take_in`."""
         if piece.records is not None:
             self._loads.take(piece.records)
             return
         table = self._tables.get(piece.table)
         if table is None:
-            raise InvariantError(f"a piece of table {piece.table} came, which does not exist")
+            raise InvariantError(f"received a chunk of table {piece.table}, which does not exist")
         take_in(table, piece)
 
     def adopt(self, other: Engine) -> None:
-        """Take over the arcs and rows of an engine beside this one; see `engine.base.Engine.adopt`."""
+        """Take over the key ranges and rows of a shadow engine; see `Engine.adopt`."""
         if not isinstance(other, ScanEngine) or other._main is not self:
-            raise InvariantError("an engine adopts only what was made beside it")
+            raise InvariantError("an engine can adopt only its own shadow engine")
         if other._tables.keys() != self._tables.keys():
-            raise InvariantError("the engine beside has not caught up: it has other tables")
+            raise InvariantError("the shadow engine has not caught up: its tables differ")
         arcs = checked_arcs(sorted((*self._arcs, *other._arcs)))
         self._loads.merge(other._loads)
         for table_id, table in self._tables.items():
@@ -134,28 +134,28 @@ class ScanEngine:
         other._tables, other._samples, other._arcs, other._main = {}, {}, (), None
 
     def image(self, scope: Scope) -> ScanImage:
-        """Take an image of the rows in some ring ranges; see `engine.base.Engine.image`."""
+        """Take a snapshot of key ranges; see `Engine.image`."""
         check_held(scope, self._arcs)
         image = ScanImage(self._tables.values(), scope, self._loads.records())
         self._images = (*(each for each in self._images if each() is not None), weakref.ref(image))
         return image
 
     def pin(self, tables: Sequence[int]) -> ScanPin:
-        """Pin whole tables as they are now; see `engine.base.Engine.pin`."""
+        """Pin the current state of whole tables; see `Engine.pin`."""
         chosen = [self._tables[table] for table in tables if table in self._tables]
         pin = ScanPin(chosen, self._arcs, self._plan, self._evaluator, self._workers)
         self._pins = (*(each for each in self._pins if each() is not None), weakref.ref(pin))
         return pin
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
-        """Give rows and bytes of some ranges; see `engine.base.Engine.weigh`."""
+        """Return the row count and approximate bytes of key ranges; see `Engine.weigh`."""
         weights = [table.weigh(scope) for table in self._tables.values()]
         return sum(rows for rows, _ in weights), sum(n_bytes for _, n_bytes in weights)
 
     def create_table(self, schema: TableSchema) -> None:
-        """Make an empty table with catalog ids set."""
+        """Create an empty table; see `Engine.create_table`."""
         if schema.id in self._tables:
-            raise InvariantError(f"table {schema.id} exists already")
+            raise InvariantError(f"table {schema.id} already exists")
         self._tables[schema.id] = Table(schema, self._arcs, self._kin(schema.id))
 
     def drop_table(self, table: int) -> None:
@@ -164,7 +164,7 @@ class ScanEngine:
         self._samples.pop(table, None)
 
     def alter_table(self, schema: TableSchema) -> None:
-        """Take a table's next schema; see `engine.base.Engine.alter_table`."""
+        """Apply a new schema to a table; see `Engine.alter_table`."""
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._kin(schema.id))
 
@@ -173,7 +173,7 @@ class ScanEngine:
         return None if self._main is None else self._main._tables.get(table)
 
     def execute(self, operations: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
-        """Execute operations, as if one at a time; see `engine.base.Engine.execute`."""
+        """Execute operations in log order; see `Engine.execute`."""
         if not operations:
             return []
         if self._untidy:
@@ -248,7 +248,7 @@ class ScanEngine:
                 self._untidy.add(table_id)
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
-        """Tell how an operation would be executed; see `engine.base.Engine.explain`."""
+        """Return the plan of an operation; see `Engine.explain`."""
         table = self._tables.get(shape.table)
         if table is None:
             return Explained(fault=f"table {shape.table} does not exist")
@@ -263,27 +263,27 @@ class ScanEngine:
             return explain(table, plan, parameters, self._evaluator, self._block_rows)
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
-        """Give the order-free digest of the logical rows in a ring range."""
+        """Return an order-independent digest of the rows in a key range; see `Engine.digest`."""
         return digest_columns(self.export(table, key_range))
 
     def digest_loads(self, key_range: KeyRange) -> bytes:
-        """Give the digest of what loads have staged; see `engine.base.Engine.digest_loads`."""
+        """Return a digest of the load records and staged rows; see `Engine.digest_loads`."""
         return self._loads.digest(key_range)
 
     def export(self, table: int, key_range: KeyRange) -> tuple[Column, ...]:
-        """Give all columns, in the schema's order, of the rows in a ring range.
+        """Return the rows in a key range as columns in schema order.
 
         Raises
         ------
         KeyError
-            If there is no such table.
+            If the table does not exist.
         """
         return export_columns(self._tables[table], key_range)
 
     def statistics(self) -> dict[str, int]:
-        """Give counters: rows, bytes, cycles, operations, sharing, dirty rows, rows scanned, compactions.
+        """Return counters: rows, bytes, cycles, operations, sharing, dirty and scanned rows, compactions.
 
-        Another thread than the one that executes may ask, and gets about what is there.
+        May be called from another thread during execution; the values are then approximate.
         """
         tables = list(self._tables.values())
         pinned = self._kept_bytes(self._pins)

@@ -29,10 +29,10 @@ def checked_arcs(arcs: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
     stated = tuple(KeyRange(*arc) for arc in arcs)
     for low, high in stated:
         if not 0 <= low <= high <= RING_MAX:
-            raise InvariantError(f"[{low}, {high}] is no arc of the ring")
+            raise InvariantError(f"[{low}, {high}] is not a valid key range")
     for left, right in pairwise(stated):
         if left.high >= right.low:
-            raise InvariantError(f"arcs {left} and {right} are not disjoint and ascending")
+            raise InvariantError(f"key ranges {left} and {right} are not disjoint and ascending")
     return stated
 
 
@@ -81,4 +81,4 @@ def check_held(scope: Scope, arcs: Sequence[KeyRange]) -> None:
     """
     for key_range in scope:
         if cover_arc(tuple(arcs), key_range) != WHOLE:
-            raise InvariantError(f"{key_range} does not lie in the arcs of this engine")
+            raise InvariantError(f"{key_range} is outside the key ranges of this engine")

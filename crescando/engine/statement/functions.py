@@ -191,7 +191,7 @@ def _product(op: str, types: Types) -> DataType:
     if scale > DIGITS_MAX:
         raise TypeMismatchError(
             f"the product of {_named(types)} has {scale} digits after the point, more than {DIGITS_MAX}; "
-            "cast one of them to fewer"
+            "cast one of them to a smaller scale"
         )
     return DataType.decimal(DIGITS_MAX, scale)
 
@@ -225,7 +225,7 @@ def _floor(op: str, types: Types) -> DataType:
 
 def _round(op: str, types: Types) -> DataType:
     if len(types) == 2 and not types[1].is_integer:
-        raise _refuse(op, types, "a number and a whole number of digits")
+        raise _refuse(op, types, "a number and an integer digit count")
     found = _unary_number(op, types)
     return DataType.decimal(DIGITS_MAX, found.scale) if found.is_decimal else found
 
@@ -245,7 +245,7 @@ def _exactly(result: DataType, *wanted: DataType | None) -> Callable[[str, Types
 
 def _concat(op: str, types: Types) -> DataType:
     if not types[0].is_textual or types[0] is not types[1]:
-        raise _refuse(op, types, "two strings, or bytes twice")
+        raise _refuse(op, types, "two strings or two bytes values")
     return types[0]
 
 
@@ -413,7 +413,7 @@ def result_type(op: str, arg_types: Types, target: DataType | None = None) -> Da
         return target
     operator = OPERATORS.get(op)
     if operator is None:
-        raise TypeMismatchError(f"there is no operator or function {op!r}")
+        raise TypeMismatchError(f"unknown operator or function {op!r}")
     least, most = operator.arity
     if not least <= len(arg_types) <= most:
         wanted = (
@@ -436,7 +436,7 @@ def aggregate_type(function: str, term: DataType | None) -> DataType:
         If there is no such aggregate, or it does not take this type.
     """
     if function not in AGGREGATES:
-        raise TypeMismatchError(f"there is no aggregate {function!r}")
+        raise TypeMismatchError(f"unknown aggregate {function!r}")
     if function == "count":
         return DataType.INT64
     if term is None:

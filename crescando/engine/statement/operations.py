@@ -56,7 +56,7 @@ class Operations(msgspec.Struct, frozen=True):
     def __post_init__(self) -> None:
         lengths = {len(self.position), len(self.number), len(self.scope), *map(len, self.parameters)}
         if len(lengths) != 1:
-            raise StatementError(f"columns of a run of operations have different lengths: {sorted(lengths)}")
+            raise StatementError(f"parameter columns of a batch have different lengths: {sorted(lengths)}")
 
     def __len__(self) -> int:
         return len(self.position)

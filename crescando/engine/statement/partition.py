@@ -60,7 +60,7 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
     """
     partition = schema.partition
     if partition.version != PARTITION_VERSION:
-        raise SpecError(f"partition function version {partition.version} is not known")
+        raise SpecError(f"unknown partition function version {partition.version}")
     if column.type.is_textual:
         positions = _string_positions(partition, column)
     else:

@@ -1,9 +1,9 @@
-"""Statement shapes and operations: what storage processes are asked to execute.
+"""Statement shapes and operations: the input of a storage engine.
 
-Rules of the file: trees are typed, immutable and canonical; constants never
-stand in a tree, they are parameters, so that all queries of one form share one
-shape. Decoding validates nothing: `crescando.engine.validate` checks every
-tree that comes from outside against the allow-list before it is used.
+Expression trees are typed, immutable and canonical. Constants are always
+parameters, so statements that differ only in constants share a shape. Decoding
+does not validate: `crescando.engine.validate` checks every received tree against
+the allow-list before use.
 """
 
 from __future__ import annotations
@@ -70,7 +70,7 @@ Term = ColumnRef | Parameter | Apply
 
 
 class Kind(Enum):
-    """What an operation does."""
+    """The kind of a statement."""
 
     READ = "read"
     INSERT = "insert"
@@ -122,31 +122,30 @@ class Returned(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Shape(msgspec.Struct, frozen=True, array_like=True):
-    """A statement with its constants taken out.
+    """A statement with its constants replaced by parameters.
 
     Attributes
     ----------
     kind : Kind
     table, schema_version : int
-        Catalog id, and the version the statement was prepared against.
+        Catalog id, and the schema version the statement was prepared against.
     where : Term or None
         The predicate; None matches every row. Not used by insert and upsert.
     projections : tuple of Projection
         Output columns of a read without aggregates.
     aggregates : tuple of Aggregate
     assignments : tuple of Assignment
-        Of an update.
+        The SET clause of an update.
     columns : tuple of int
-        Catalog ids of the columns an insert or upsert gives values for. Its
-        only parameter is the rows, as `Column` values in this order.
+        Catalog ids of the target columns of an insert or upsert, whose parameters
+        are `Column` values in this order.
     group_by : tuple of Term
-        Grouping terms of a read without projections; such a read gives one row per
-        distinct combination, with its aggregates if there are any.
+        Grouping expressions of a read without projections. The read returns one row
+        per distinct combination, with any aggregates.
     order : tuple of Sort
-        Which of a read's rows come first, for `limit`; of rows that are equal in
-        these, the least by all output columns.
+        The sort order for `limit`. Ties are broken by all output columns, ascending.
     limit : Parameter or None
-        How many of the first rows a read with projections gives at most, INT64.
+        The maximum row count (INT64) of a read with projections.
     returning : tuple of Returned
         Output columns of a write.
     """
@@ -166,28 +165,30 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_grouped(self) -> bool:
-        """Whether a read answers with groups or aggregates, and not with rows."""
+        """Whether a read returns groups or aggregates instead of rows."""
         return bool(self.aggregates or self.group_by)
 
     def encode(self) -> bytes:
-        """Give the canonical encoding."""
+        """Return the canonical encoding."""
         return _ENCODER.encode(self)
 
     @staticmethod
     def decode(data: bytes) -> Shape:
-        """Give the shape that `encode` wrote.
+        """Decode the output of `encode`.
 
         Raises
         ------
         msgspec.DecodeError
-            If `data` is not such an encoding.
+            If `data` is malformed or too large.
         """
         if len(data) > SHAPE_BYTES_MAX:
-            raise msgspec.DecodeError(f"a shape has at most {SHAPE_BYTES_MAX} bytes, not {len(data)}")
+            raise msgspec.DecodeError(
+                f"a statement can have at most {SHAPE_BYTES_MAX} bytes, not {len(data)}"
+            )
         return _SHAPE_DECODER.decode(data)
 
     def digest(self) -> bytes:
-        """Give the shape's id: the 128-bit digest of its canonical encoding."""
+        """Return the shape's id: the 128-bit digest of its canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
 
@@ -198,20 +199,20 @@ else:
 
 
 class Column(msgspec.Struct, frozen=True, array_like=True):
-    """Values of one column of some rows.
+    """The values of one column for a sequence of rows.
 
     Attributes
     ----------
     type : DataType
     values : ndarray, shape (n_rows,)
-        The physical values: bool, int8 … int64, float32/64, int32 days, int64
-        microseconds. For strings and bytes, int32 codes into `dictionary`. Undefined where
-        not valid (0 by convention).
+        The physical values: bool, int8 to int64, float32 or float64, int32 days or int64
+        microseconds. For strings and bytes, int32 codes into `dictionary`. Undefined for
+        NULL (0 by convention).
     valid : ndarray of bool, shape (n_rows,), or None
         False marks NULL; None means that no value is NULL.
     dictionary : Texts
-        Strings and bytes only: the values that codes stand for, in any order; in what an
-        engine answers without duplicates. Any sequence of Python objects will do.
+        For strings and bytes, the value of each code, in any order. Any sequence is
+        accepted. Dictionaries in engine results have no duplicates.
     """
 
     type: DataType
@@ -225,7 +226,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def texts(self) -> Texts:
-        """The dictionary, as what it is."""
+        """The dictionary, typed as `Texts`."""
         assert isinstance(self.dictionary, Texts)
         return self.dictionary
 
@@ -233,12 +234,12 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         return len(self.values)
 
     def slice(self, start: int, stop: int) -> Column:
-        """Give rows ``start:stop``; arrays are shared, not copied."""
+        """Return rows ``start:stop`` without copying the arrays."""
         valid = None if self.valid is None else self.valid[start:stop]
         return Column(self.type, self.values[start:stop], valid, self.dictionary)
 
     def slice_apart(self, start: int, stop: int) -> Column:
-        """Give rows ``start:stop``, without other rows' texts if each row has its own in their order."""
+        """Return rows ``start:stop``, also slicing the dictionary if their codes are sequential."""
         part = self.slice(start, stop)
         codes, n = part.values, stop - start
         if n == 0 or len(self.dictionary) <= n:
@@ -249,13 +250,13 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         return Column(self.type, codes - codes[0], part.valid, self.texts.slice(first, first + n))
 
     def keep(self, kept: NDArray[np.bool_]) -> Column:
-        """Give some rows; the dictionary is shared."""
+        """Return the rows selected by a mask. The dictionary is shared."""
         valid = None if self.valid is None else self.valid[kept]
         return Column(self.type, self.values[kept], valid, self.dictionary)
 
     @staticmethod
     def join(columns: Sequence[Column]) -> Column:
-        """Put columns of one type end to end, with their dictionaries."""
+        """Concatenate columns of one type, including their dictionaries."""
         if len(columns) == 1:
             return columns[0]
         kind, values = columns[0].type, np.concatenate([column.values for column in columns])
@@ -272,7 +273,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         return Column(kind, codes, valid, Texts.join([column.texts for column in columns]))
 
     def to_list(self) -> list[Scalar]:
-        """Give the physical values as Python objects, None for NULL."""
+        """Return the physical values as Python objects, with None for NULL."""
         if self.type.is_textual and self.valid is None:
             return list(map(self.texts.to_list().__getitem__, self.values.tolist()))
         if self.type.is_textual:
@@ -288,24 +289,24 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Operation(msgspec.Struct, frozen=True, gc=False):
-    """One delivered operation, ready to execute.
+    """A delivered operation, ready to execute.
 
     Attributes
     ----------
     position : int
-        Its place in the global order; operations execute in ascending order.
+        Log position; operations execute in ascending order.
     sender : ProcessId
     number : int
         The sender's sequence number.
     shape : Shape
     parameters : tuple
         Physical constants in the order of `Parameter.index` (a tuple for IN);
-        for insert and upsert one `Column` per entry of ``shape.columns``.
+        for insert and upsert, one `Column` per entry of ``shape.columns``.
     scope : Scope
-        Ring ranges this process answers for (reads) or reports (writes).
+        The key ranges for which this process reports results.
     step : int
-        Its place in the transaction at its position, whose writes follow one another
-        in one batch; -1 for an operation that stands alone.
+        Index within a transaction, whose writes are consecutive in one batch;
+        -1 outside a transaction.
     """
 
     position: int
@@ -327,7 +328,7 @@ def _encode_array(value: Any) -> Any:
         return msgspec.msgpack.Ext(1, b"".join(_pieces_of_array(value)))
     if isinstance(value, Texts):
         return msgspec.msgpack.Ext(2, value.to_wire())
-    raise TypeError(f"{type(value).__qualname__} does not travel")
+    raise TypeError(f"cannot serialise {type(value).__qualname__}")
 
 
 _FIXED_EXTENSIONS = {1: b"\xd4", 2: b"\xd5", 4: b"\xd6", 8: b"\xd7", 16: b"\xd8"}
@@ -368,13 +369,13 @@ def _decode_array(code: int, data: memoryview) -> Any:
     if code == 2:
         return Texts.from_wire(bytes(data))
     if code != 1:
-        raise ValueError(f"extension {code} is unknown")
+        raise ValueError(f"unknown MessagePack extension {code}")
     split = 1 + data[0]
     dtype = _DTYPES.get(bytes(data[1:split]))
     if dtype is None:
-        raise ValueError(f"arrays of {bytes(data[1:split])!r} do not travel")
+        raise ValueError(f"unsupported array dtype {bytes(data[1:split])!r}")
     if dtype.kind == "b" and len(data) > split and int(np.frombuffer(data, np.uint8, -1, split).max()) > 1:
-        raise ValueError("a bool is 0 or 1")  # Some kernels look at the byte, others at whether it is 0.
+        raise ValueError("a bool must be 0 or 1")  # Some kernels look at the byte, others at whether it is 0.
     return np.frombuffer(bytes(data[split:]), dtype)
 
 
@@ -492,7 +493,7 @@ def decode_call(data: bytes) -> Call:
     """
     call = _CALL_DECODER.decode(data)
     if call.then and (len(call.then) >= STEPS_MAX or any(step.then for step in call.then)):
-        raise msgspec.DecodeError(f"a transaction is at most {STEPS_MAX} plain writes")
+        raise msgspec.DecodeError(f"a transaction can have at most {STEPS_MAX} writes and cannot be nested")
     return call
 
 

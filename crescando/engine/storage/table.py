@@ -224,9 +224,11 @@ class Table(Holding):
             If their schemas or pools differ.
         """
         if self.schema != other.schema:
-            raise InvariantError(f"table {self.schema.name!r} was not caught up with: its schemas differ")
+            raise InvariantError(
+                f"the shadow of table {self.schema.name!r} has not caught up: schemas differ"
+            )
         if any(pool is not other.pools[column_id] for column_id, pool in self.pools.items()):
-            raise InvariantError(f"table {self.schema.name!r} has other texts than the one beside it")
+            raise InvariantError(f"table {self.schema.name!r} and its shadow have different dictionaries")
         for load, hidden in other.hidden.items():
             self.hidden[load].hang_over(hidden)
         self.hang_over(other)

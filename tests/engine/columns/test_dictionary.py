@@ -140,7 +140,7 @@ def test_a_pool_may_begin_with_one_text(text: str | bytes) -> None:
 
 def test_a_pool_begins_with_no_text_of_another_kind() -> None:
     for pool, text in ((Pool(), b"a"), (Pool(binary=True), "a")):
-        with pytest.raises(InvariantError, match="do not share"):
+        with pytest.raises(InvariantError, match="cannot share"):
             pool.begin_with(Texts.of([text]))
 
 

@@ -129,7 +129,7 @@ def test_extremes_of_texts_dates_and_nan() -> None:
 
 
 def test_states_of_different_aggregates_do_not_merge() -> None:
-    with pytest.raises(ValueError, match="one aggregate"):
+    with pytest.raises(ValueError, match="different aggregates"):
         merge_states([state_of("sum", INT64, [1]), state_of("min", INT64, [1])], [ONE, ONE])
     with pytest.raises(ValueError, match="at least one"):
         merge_states([], [])

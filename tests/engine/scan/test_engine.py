@@ -340,10 +340,10 @@ def test_a_table_takes_its_next_schema() -> None:
 
 def test_tables_are_stated_once_and_arcs_in_order() -> None:
     bench = Bench(table())
-    with pytest.raises(InvariantError, match="exists already"):
+    with pytest.raises(InvariantError, match="already exists"):
         bench.engine.create_table(table())
     for arcs in ([(0, 5), (5, 9)], [(6, 9), (0, 5)], [(3, 2)], [(0, RING_MAX + 1)]):
-        with pytest.raises(InvariantError, match="arc"):
+        with pytest.raises(InvariantError, match="key range"):
             bench.engine.set_arcs([KeyRange(*arc) for arc in arcs])
     assert ScanEngine().execute([]) == []
 

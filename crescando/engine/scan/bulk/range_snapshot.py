@@ -189,7 +189,9 @@ class ScanImage:
     def piece(self, index: int) -> Piece:
         """Give some of the rows; see `engine.base.Image.piece`."""
         if not 0 <= index < self.n_pieces or self._is_closed:
-            raise InvariantError(f"an open image of {self.n_pieces} pieces was asked for number {index}")
+            raise InvariantError(
+                f"cannot read chunk {index} of {self.n_pieces}: out of range, or the snapshot is closed"
+            )
         if index < len(self._head):
             return self._head[index]
         index -= len(self._head)
@@ -226,16 +228,14 @@ def take_in(table: Table, piece: Piece) -> None:
     if piece.load:
         hidden = table.hidden.get(piece.load)
         if hidden is None:
-            raise InvariantError(f"rows of load {piece.load!r} came, which is not open")
+            raise InvariantError(f"received rows of load {piece.load!r}, which is not open")
         validate_staged(piece, schema, hidden.kinds)
         target = hidden
     else:
         validate_piece(piece, schema)
     arcs = table.arc_of(piece.position)
     if len(arcs) and int(arcs.min()) < 0:
-        raise InvariantError(
-            f"a piece of table {schema.name!r} has rows outside the arcs that they should lie in"
-        )
+        raise InvariantError(f"a chunk of table {schema.name!r} has rows outside the expected key ranges")
     values: dict[int, Value] = {
         column_id: own(column, slice(None), table.pools.get(column_id))
         for (column_id, _), column in zip(target.kinds, piece.columns, strict=True)

@@ -105,7 +105,7 @@ class Loads:
         if not self._arcs:
             self.take(other.records())
         elif self.records() != other.records():
-            raise InvariantError("the engine beside has not caught up: it knows other loads")
+            raise InvariantError("the shadow engine has not caught up: its load records differ")
 
     def execute(self, step: LoadStep) -> Written | Failed:
         """Execute a step."""

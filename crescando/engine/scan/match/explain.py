@@ -32,7 +32,7 @@ def explain(
         matcher = Matcher(plan, Constants([[parameters]]), np.zeros(1, np.int64), table, evaluator)
         paths = [AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()]
     if not paths:
-        what = "every row given, by its key" if plan.gives_rows else _conjunction(plan.conjuncts, names)
+        what = "key lookup for each input row" if plan.gives_rows else _conjunction(plan.conjuncts, names)
         cost = NODE_COST * sum(map(n_nodes, plan.conjuncts)) or 1.0
         paths = [AccessPath(what, "key" if plan.gives_rows else "scan", cost)]
     paths.sort(key=lambda path: path.cost)

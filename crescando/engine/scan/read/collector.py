@@ -40,13 +40,13 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId, Scope
 
 _CROWDED = (
-    f"more than {GROUPS_MAX} groups or distinct values in one process's part of the ring; "
-    "narrow the predicate, or group by fewer or coarser terms"
+    f"more than {GROUPS_MAX} groups or distinct values on one storage process; "
+    "narrow the predicate, or group by fewer or coarser expressions"
 )
 
 _TOO_LONG = (
-    f"the answer weighs more than {ANSWER_BYTES_MAX >> 20} MiB in one process's part of the ring; "
-    "narrow the predicate, select fewer columns, set a limit, or read by ranges of the key"
+    f"the result exceeds {ANSWER_BYTES_MAX >> 20} MiB on one storage process; "
+    "narrow the predicate, select fewer columns, set a limit, or read by key range"
 )
 
 VALUES_MAX = 1 << 21

@@ -347,11 +347,11 @@ def test_a_range_takes_its_staged_rows_its_seals_and_the_records_along(kind: str
     causes = {remark.rejection.cause for remark in written.remarks if remark.rejection is not None}
     assert causes == {"key reserved by a load under way"}
     assert receiver.refused(Begin("c", 1, LoadWrite.INSERT, LoadRule.KEEP, (0,), "b")) == "repeat"
-    # Whoever has no arc left forgets; a receiver that knows other loads has not caught up.
+    # Whoever has no arc left forgets; a receiver that load records differ has not caught up.
     receiver.engine.set_arcs([])
     assert receiver.engine.statistics()["loads"] == 0
     behind = sender.engine.beside([HIGH])
-    with pytest.raises(InvariantError, match="knows other loads"):
+    with pytest.raises(InvariantError, match="load records differ"):
         sender.engine.adopt(behind)
 
 

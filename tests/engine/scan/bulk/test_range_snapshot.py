@@ -90,7 +90,7 @@ class TestSharing:
         array = segment.data[x]
         change(bench, 6, 7, x=-1)
         assert segment.data[x] is array
-        with pytest.raises(InvariantError, match="open image"):
+        with pytest.raises(InvariantError, match="cannot read chunk"):
             closed.piece(0)
 
     def test_an_image_that_nobody_has_is_no_hindrance(self) -> None:
@@ -193,7 +193,7 @@ class TestPieces:
     @pytest.mark.parametrize("engine", [ScanEngine(), KvEngine()])
     def test_ranges_that_are_not_held_are_refused(self, engine: Any) -> None:
         engine.set_arcs([LOW])
-        with pytest.raises(InvariantError, match="does not lie in the arcs"):
+        with pytest.raises(InvariantError, match="outside the key ranges"):
             engine.image((KeyRange(5, LOW.high + 1),))
 
 
@@ -262,7 +262,7 @@ class TestBeside:
         bench.engine.alter_table(second)
         bench.engine.create_table(other)
         bench.engine.alter_table(changed)
-        with pytest.raises(InvariantError, match="has not caught up: it has other tables"):
+        with pytest.raises(InvariantError, match="has not caught up: its tables differ"):
             bench.engine.adopt(beside)
         beside.create_table(other)
         with pytest.raises(InvariantError, match="schemas differ"):
@@ -283,14 +283,14 @@ class TestBeside:
         engine.set_arcs([LOW])
         beside = engine.beside([HIGH])
         for stranger in (make(), make().beside([HIGH]), engine):
-            with pytest.raises(InvariantError, match="made beside it"):
+            with pytest.raises(InvariantError, match="its own shadow"):
                 engine.adopt(stranger)
-        with pytest.raises(InvariantError, match="none beside itself"):
+        with pytest.raises(InvariantError, match="another shadow"):
             beside.beside([LOW])
         with pytest.raises(InvariantError, match="disjoint"):
             engine.adopt(engine.beside([KeyRange(5, 6)]))
         engine.adopt(beside)
-        with pytest.raises(InvariantError, match="made beside it"):
+        with pytest.raises(InvariantError, match="its own shadow"):
             engine.adopt(beside)
 
 
@@ -317,10 +317,10 @@ class TestTakingIn:
 
         torn = Column(STRING, s.values + 1, None, s.dictionary)
         for malformed, text in (
-            (other(version=2), "follows version 2"),
+            (other(version=2), "schema version 2"),
             (other(table=9), "does not exist"),
-            (other(columns=(k, x)), "2 columns of 3"),
-            (other(columns=(k, s, x)), "'x' of another type"),
+            (other(columns=(k, x)), "has 2 columns"),
+            (other(columns=(k, s, x)), "'x' of the wrong type"),
             (other(position=piece.position[1:]), "type or length"),
             (other(position=piece.position.astype(np.int64)), "ring positions"),
             (other(columns=(k, x, torn)), "outside its dictionary"),
@@ -328,7 +328,7 @@ class TestTakingIn:
             with pytest.raises(InvariantError, match=text):
                 engine.take_in(malformed)
         engine.set_arcs([LOW])
-        with pytest.raises(InvariantError, match="outside the arcs"):
+        with pytest.raises(InvariantError, match="outside the expected key ranges"):
             engine.take_in(piece)
         assert engine.statistics()["rows"] == 0
 
