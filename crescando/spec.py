@@ -1,4 +1,4 @@
-"""What a user asks for at start-up: frozen, validated once."""
+"""Cluster settings: immutable values that are validated when a `ClusterSpec` is created."""
 
 from __future__ import annotations
 
@@ -35,10 +35,10 @@ ENGINES: dict[str, Callable[[Workers], Engine]] = {
     "scan": lambda workers: ScanEngine(workers=workers),
     "kv": lambda _: KvEngine(),
 }
-"""What a storage process may keep its rows in; made with whoever does parts of its work."""
+"""Storage engine factories by name. Each takes the workers that run parts of a scan cycle."""
 
 SCAN_THREADS_MAX = 4
-"""More threads than this are not taken unless asked for."""
+"""Upper bound of the default number of scan threads."""
 
 
 def _half_of_the_cores() -> int:
@@ -50,39 +50,47 @@ def _half_of_the_cores() -> int:
 
 @dataclass(frozen=True, slots=True)
 class ClusterSpec:
-    """How many processes of each role, and their times and limits.
+    """The number of processes of each role, and their settings.
 
     Parameters
     ----------
     routers : int
-        Members of the ordering group; a majority must live. An even number
-        tolerates no more failures than one less, and is warned of.
-    standby_routers : int
-        Further routers, of which one takes the place of each that is removed.
+        Number of routers in the router group, which orders operations. A majority must be running. An
+        even number tolerates no more failures than the odd number below it and causes a warning.
     storages : int
-        Storage processes on the ring.
+        Number of storage processes on the ring at start-up.
     supers : int
-        Processes that look after storage processes.
+        Number of supers, the processes that detect failures and start repairs.
     replication : int
-        Copies of each row, on successive storage processes.
+        Number of replicas of each row, stored on successive processes of the ring. Must not exceed
+        ``storages``.
+    standby_routers : int
+        Number of spare routers. One joins the group for each router that is removed.
     scan_threads : int
-        Threads in which an embedded cluster scans, all its storage processes together:
-        one cycle at a time, in as many parts where it has enough to do. By default half
-        of the cores, four at most.
+        Number of threads over which a scan cycle is divided. In an embedded cluster all storage
+        processes share these threads and run one cycle at a time. The default is half of the available
+        cores, at least one and at most four.
     engine : str
-        What storage processes keep their rows in, one of `ENGINES`: ``scan``, or
-        ``kv``, which is simple and slow.
-    paxos, router, storage, super_, client
-        Times and limits of each part.
+        Storage engine: ``scan``, the shared-scan engine, or ``kv``, a simple and slow reference engine.
+    paxos : PaxosTiming
+        Consensus timing of the routers.
+    router : RouterLimits
+        Limits of each router.
+    storage : StorageLimits
+        Limits of each storage process.
+    super_ : SuperTiming
+        Failure detection timing.
+    client : ClientLimits
+        Limits and timeouts of each client process.
     healing : HealingPolicy
-        What becomes of a position on the ring whose process has failed.
+        How the ring is repaired after a storage process fails.
     balancing : BalancingPolicy
-        Whether processes are moved on the ring to even out what they hold.
+        Whether and when the ring is rebalanced automatically.
 
     Raises
     ------
     SpecError
-        If it cannot be: the text names the setting and the mend.
+        If a setting is invalid or conflicts with another.
     """
 
     routers: int = 1
@@ -104,12 +112,13 @@ class ClusterSpec:
         for name in ("routers", "storages", "supers", "replication", "scan_threads"):
             value = getattr(self, name)
             if isinstance(value, bool) or not isinstance(value, int) or value < 1:
-                raise SpecError(f"{name} must be a whole number of at least 1, not {value!r}")
+                raise SpecError(f"{name} must be an integer of at least 1, not {value!r}")
         if isinstance(self.standby_routers, bool) or not self.standby_routers >= 0:
-            raise SpecError(f"standby_routers must be a whole number, not {self.standby_routers!r}")
+            raise SpecError(f"standby_routers must be a non-negative integer, not {self.standby_routers!r}")
         if self.routers % 2 == 0:
             warnings.warn(
-                f"{self.routers} routers tolerate no more failures than {self.routers - 1}",
+                f"{self.routers} routers tolerate no more failures than {self.routers - 1}; use an odd "
+                "number",
                 stacklevel=3,
             )
         if self.engine not in ENGINES:
@@ -126,19 +135,21 @@ class ClusterSpec:
                 f"but storages is {self.storages}; raise storages or lower replication"
             )
         if self.paxos.election_s < 3 * self.paxos.heartbeat_s:
-            raise SpecError("paxos.election_s must be at least three heartbeats, or leaders flap")
+            raise SpecError(
+                "paxos.election_s must be at least three times paxos.heartbeat_s to keep the leader stable"
+            )
         if self.router.max_lag_s <= self.paxos.election_s:
             raise SpecError(
-                "router.max_lag_s must exceed paxos.election_s, "
-                "or a leader that was replaced reports everybody who confirms to its successor"
+                "router.max_lag_s must exceed paxos.election_s; otherwise a replaced leader reports the "
+                "processes that follow its successor as lagging"
             )
         if self.super_.suspicion_s < 2 * self.super_.ping_s:
             raise SpecError(
-                f"super_.suspicion_s must be at least twice super_.ping_s, which is {self.super_.ping_s:g}, "
-                "or everybody is suspected between two pings"
+                "super_.suspicion_s must be at least twice super_.ping_s, which is "
+                f"{self.super_.ping_s:g}; otherwise healthy processes are suspected between pings"
             )
         if self.storage.memory_watermark > 1:
             raise SpecError(
-                "storage.memory_watermark is a share of memory_bytes, above 0 and at most 1, "
-                f"not {self.storage.memory_watermark!r}"
+                "storage.memory_watermark must be a fraction of memory_bytes, above 0 and at most 1, not "
+                f"{self.storage.memory_watermark!r}"
             )

@@ -1,8 +1,7 @@
-"""What an administrator can do with a cluster: look at it, and change who holds what (RB13 §6.4).
+"""Cluster administration: inspecting a cluster and changing its data placement.
 
-Rules of the file: nothing here knows how processes run. Everything goes through
-the sessions of one client process, opened with the first question, so that an
-embedded cluster and one behind a network are administered alike.
+All requests go through one client process, started on first use, so embedded and remote clusters are
+administered in the same way.
 """
 
 from __future__ import annotations
@@ -36,17 +35,17 @@ SESSION = "administration"
 
 
 class Administration:
-    """Administers one cluster; reached as ``store.cluster``.
+    """The administrative methods of ``store.cluster``.
 
-    Every verb can be called from any thread. Those that give a `Move` return at once: wait for
-    it, or await it. Questions block; their twins in ``_nowait`` give something to await.
+    All methods are thread-safe. Those that change the ring immediately return a `Move`, which can be
+    waited for or awaited. Queries block; their ``_nowait`` variants return an awaitable.
 
     Parameters
     ----------
     connect : callable
-        Starts a client process, by its name.
+        Starts a client process with the given name.
     timeout_s : float
-        How long questions wait if they do not say.
+        Default timeout of queries, in seconds.
     """
 
     def __init__(
@@ -66,55 +65,56 @@ class Administration:
     # Changing who holds what.
 
     def expand(self, process: Name | None = None, *, at: int | None = None) -> Move:
-        """Give a storage process on standby a place on the ring.
+        """Add a standby storage process to the ring.
 
         Parameters
         ----------
         process : ProcessId or str, optional
-            The first that stands by, if not given.
+            The process to add. Defaults to the first standby.
         at : int, optional
-            Its ring position; the one that lightens the heaviest process most, if not given.
+            Its ring position. Defaults to the position that shrinks the largest process most.
         """
         return self._begin(Wish("expand", process, at))
 
     def contract(self, process: Name, *, force: bool = False) -> Move:
-        """Take a storage process, alive or failed, off the ring; it stands by afterwards if it lives.
+        """Remove a running or failed storage process from the ring. A running one becomes a standby.
 
         Parameters
         ----------
         process : ProcessId or str
+            The process to remove.
         force : bool
-            Whether fewer copies of a range may be left than are promised, or than live now. One is
-            left in any case; `expand` brings back what was promised.
+            Allow a range to end up with fewer replicas than are configured or currently live. At least
+            one always remains, and `expand` restores the configured number.
         """
         return self._begin(Wish("contract", process, force=force))
 
     def replace(self, process: Name, *, by: Name | None = None) -> Move:
-        """Give the place of a storage process, alive or failed, to one on standby."""
+        """Replace a running or failed storage process with a standby."""
         return self._begin(Wish("replace", process, by=by))
 
     def rebalance(self, process: Name | None = None, *, at: int | None = None) -> Move:
-        """Give a storage process another place on the ring.
+        """Move a storage process to another ring position.
 
         Parameters
         ----------
         process : ProcessId or str, optional
-            The one by which most is won, if not given.
+            The process to move. Defaults to the one whose move improves the balance most.
         at : int, optional
-            As for `expand`.
+            The new position, as for `expand`.
         """
         return self._begin(Wish("rebalance", process, at))
 
     def moves(self, *, timeout_s: float | None = None) -> tuple[Move, ...]:
-        """Give every change under way, whoever has begun it, in the order in which they end."""
+        """Return all ring changes in progress in the cluster, in the order in which they will complete."""
         return self.moves_nowait().result(timeout_s)
 
     def moves_nowait(self) -> ControlHandle[tuple[Move, ...]]:
-        """Ask for the changes under way; the awaitable twin of `moves`."""
-        return self._ask(lambda: self._moves.adopt(self._found), "the changes under way")
+        """Return an awaitable for the result of `moves`."""
+        return self._ask(lambda: self._moves.adopt(self._found), "the request for the changes in progress")
 
     def _begin(self, wish: Wish) -> Move:
-        move = Move(self._checked_desk(), wish, self._cancel, f"the wish to {wish.action} the ring")
+        move = Move(self._checked_desk(), wish, self._cancel, f"the {wish.action} request")
         self._worker.submit(partial(self._moves.begin, move))
         return move
 
@@ -143,20 +143,21 @@ class Administration:
         force: bool = False,
         timeout_s: float | None = None,
     ) -> MovePlan:
-        """Tell what a change would do, and change nothing.
+        """Report what a ring change would do, without starting it.
 
         Parameters
         ----------
         action : str
             ``expand``, ``contract``, ``replace`` or ``rebalance``.
         process, at, by, force
-            As for the verb of that name.
+            As for the method that ``action`` names.
         timeout_s : float, optional
+            Timeout in seconds.
 
         Returns
         -------
         MovePlan
-            What would be copied and deleted, the risk, and, if it would be refused, why.
+            The data to be transferred and deleted, the risk, and any reason for refusal.
         """
         return self.plan_nowait(action, process, at=at, by=by, force=force).result(timeout_s)
 
@@ -169,7 +170,7 @@ class Administration:
         by: Name | None = None,
         force: bool = False,
     ) -> ControlHandle[MovePlan]:
-        """Ask for a plan; the awaitable twin of `plan`."""
+        """Return an awaitable for the result of `plan`."""
         wish = Wish(action, process, at, by, force)
 
         def plan() -> MovePlan:
@@ -177,40 +178,42 @@ class Administration:
             plan, _ = self._questions.plan(wish, config)
             return plan
 
-        return self._ask(plan, f"the plan to {action}")
+        return self._ask(plan, f"the request for the {action} plan")
 
     # Processes that go.
 
     def remove(self, process: Name, *, timeout_s: float | None = None) -> ProcessId:
-        """Have a standby, or a super, leave the cluster; its process ends, and does not come back.
+        """Remove a standby or a super from the cluster. Its process exits and is not restarted.
 
         Parameters
         ----------
         process : ProcessId or str
-            A storage process without a ring position; `contract` takes one off the ring first.
+            A super, or a storage process without a ring position. Use `contract` first to take a
+            process off the ring.
 
         Raises
         ------
         SpecError
-            If no such process is a member.
+            If there is no such member.
         RefusedError
-            If it holds a ring position, or has a part in a change; or if this client may not administer.
+            If the process is on the ring or participates in a change, or if this client lacks
+            administrative rights.
         """
         limit_s = self._timeout_s if timeout_s is None else timeout_s
         found: ProcessId = self._ask(
-            lambda: self._questions.retire(process, limit_s), f"the leave of {process}"
+            lambda: self._questions.retire(process, limit_s), f"the request to remove {process}"
         ).result(limit_s)
         return found
 
     # Looking.
 
     def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
-        """Tell how the cluster is."""
+        """Return the status of the cluster."""
         return self.status_nowait().result(timeout_s)
 
     def status_nowait(self) -> ControlHandle[ClusterStatus]:
-        """Ask how the cluster is; the awaitable twin of `status`."""
-        return self._ask(self._status, "the status")
+        """Return an awaitable for the result of `status`."""
+        return self._ask(self._status, "the status request")
 
     def _status(self) -> ClusterStatus:
         stale = ""
@@ -255,20 +258,20 @@ class Administration:
         return ()
 
     def events(self, after: int = NO_POSITION, *, timeout_s: float | None = None) -> EventStream:
-        """Give what happens to the cluster, in order: for ``for`` and for ``async for``.
+        """Return the cluster's events in log order, for use with ``for`` or ``async for``.
 
         Parameters
         ----------
         after : int
-            The position behind which to begin: that of the last event seen, or of a `status`.
-            By default with the oldest event that is remembered.
+            Log position after which to start, such as that of the last event seen or of a `status`. By
+            default the stream starts with the oldest retained event.
         timeout_s : float, optional
-            Iteration ends when nothing has happened for so long; by default not before a day.
+            Iteration ends after this many seconds without an event. Defaults to one day.
 
         Returns
         -------
         EventStream
-            Of `Occurrence`; one that tells `Missed` where nobody remembers what happened.
+            Yields `Occurrence` objects. A `Missed` event marks events that are no longer retained.
         """
         desk = self._checked_desk()
         self._chronicle.start()
@@ -293,7 +296,9 @@ class Administration:
             if self._client is None or self._client.is_over:
                 # The first one, or one in place of a client that was cut off and expelled.
                 if self._client is not None:
-                    self._client.abandon("the administrator's client was expelled; ask again")
+                    self._client.abandon(
+                        "the administration client was expelled from the cluster; retry the request"
+                    )
                 self._client = self._connect(SESSION)
                 self._desk = Desk(self._client, self._timeout_s)
             assert self._desk is not None
@@ -303,14 +308,14 @@ class Administration:
         return ControlHandle(self._checked_desk(), self._worker.submit(question), lambda found: found, what)
 
     def leave(self, timeout_s: float) -> None:
-        """Ask and follow nothing any more; what is under way goes on."""
+        """Stop issuing requests and tracking moves. Changes in progress continue."""
         with self._opening:
             client, desk = self._client, self._desk
             if desk is not None:
                 desk.refuse_new_work()
         if client is not None:
             # Ends what the worker waits for.
-            client.abandon("the store was closed before this was answered")
+            client.abandon("the store was closed before the request completed")
         self._chronicle.close()
         self._worker.close(timeout_s)
-        self._moves.end(ClosedError("the store was closed; the change goes on"))
+        self._moves.end(ClosedError("the store was closed; the change is not cancelled"))

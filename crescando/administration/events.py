@@ -49,21 +49,21 @@ ASK_AGAIN_S = 0.25
 
 @dataclass(frozen=True, slots=True)
 class Missed:
-    """Nobody knows any more what happened behind one position, up to that of this event."""
+    """A gap: events between position ``after`` and this event are no longer retained."""
 
     after: int
 
 
 @dataclass(frozen=True, slots=True)
 class Occurrence:
-    """Something that happened to the cluster.
+    """A cluster event.
 
     Attributes
     ----------
     position : int
-        Where in the order. Several things may happen at one: `EventStream.position` says where to go on.
+        The log position. Events can share a position, so resume from `EventStream.position`.
     what : Happening or Missed
-        Such as `Joined`, `Failed`, `Began`, `Ended` or `Dropped`.
+        The event, such as `Joined`, `Failed`, `Began`, `Ended` or `Dropped`.
     """
 
     position: int
@@ -83,21 +83,21 @@ def told(what: Happening | Missed) -> str:
         case Failed(process):
             return f"{process} was voted out"
         case Unavailable(process, scope):
-            return f"{process} does not answer, and nobody else holds {share(scope)}"
+            return f"{process} is not responding and holds the only replica of {share(scope)}"
         case Available(process):
-            return f"{process} answers again, or is needed no more"
+            return f"{process} is responding again or is no longer needed"
         case Began(change, transformation, copies):
-            return f"{_named(change)} begins: {describe(transformation)}; {len(copies)} copies"
+            return f"{_named(change)} started: {describe(transformation)}; {len(copies)} transfers"
         case Readied(change, copy):
-            return f"{_named(change)}: copy {copy} has arrived"
+            return f"{_named(change)}: transfer {copy} completed"
         case Ended(change):
-            return f"{_named(change)} is done"
+            return f"{_named(change)} completed"
         case Dropped(change, reason):
-            return f"{_named(change)} is dropped: {reason}"
+            return f"{_named(change)} was dropped: {reason}"
         case TableChanged(name, how):
             return f"table {name!r} was {how}"
         case Missed(after):
-            return f"nobody knows any more what happened behind {after}"
+            return f"some events after position {after} are no longer available"
 
 
 def _named(change: MessageId) -> str:
@@ -240,22 +240,16 @@ class Chronicle:
 
 
 class EventStream:
-    """The events of a cluster in order, to be iterated over, blocking or with ``async for``.
+    """An iterator over cluster events in log order, for ``for`` and ``async for``.
 
-    Parameters
-    ----------
-    desk : Desk
-    chronicle : Chronicle
-    after : int
-        The position behind which it begins.
-    timeout_s : float or None
-        Iteration ends when so long nothing happens; None: a day.
+    Created by ``store.cluster.events()``. It starts after log position ``after`` and ends after
+    ``timeout_s`` seconds without an event (one day if None).
 
     Attributes
     ----------
     position : int
-        Give it as `after`, and another stream misses nothing: that of the last event that was given,
-        or the one before while there are more of the same message, which then come again.
+        Pass this as ``after`` to resume without missing events. If only some events of one log position
+        have been consumed, those are repeated.
     """
 
     def __init__(self, desk: Desk, chronicle: Chronicle, after: int, timeout_s: float | None) -> None:

@@ -53,17 +53,18 @@ LOOKS = 20
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """A move that has ended as it was to.
+    """The result of a completed move.
 
     Attributes
     ----------
     transformation : Transformation
+        The change made to the ring.
     change : MessageId
-        The message that began it.
+        The message that started the change.
     rows, n_bytes : int
-        What was to go, as it was weighed when it was planned.
+        The amount of data to transfer, as estimated during planning.
     took_s : float
-        From the asking to the end, as its administrator noticed them.
+        Seconds from request to completion, as observed by this client.
     """
 
     transformation: Transformation
@@ -77,11 +78,11 @@ class Moved:
 
 
 class Move(ControlHandle[Moved]):
-    """A change of the keyspace on its way; made by `expand` and its like.
+    """A ring change in progress, returned by ``expand``, ``contract``, ``replace`` and ``rebalance``.
 
-    It can be waited for (`result`, or ``await`` it), looked at and cancelled. Its result is a
-    `Moved`; it raises `MoveDroppedError` if the change was dropped, `SpecError` if there is no
-    such change, `RefusedError` if the order refused it. Whoever stops waiting stops nothing.
+    Call `result` or await the move to obtain a `Moved`. This raises `MoveDroppedError` if the change
+    was dropped, `SpecError` if the request is invalid, and `RefusedError` if the cluster refused it.
+    Abandoning the wait does not cancel the move.
     """
 
     __slots__ = (
@@ -112,9 +113,10 @@ class Move(ControlHandle[Moved]):
         self._begun_s = time.monotonic()
 
     def cancel(self, reason: str = "cancelled by an administrator") -> None:
-        """Ask that it be dropped: the layout before it then stands, and what is queued behind it falls too.
+        """Request that this change and all changes queued behind it be dropped.
 
-        Returns at once. Which of the two came first, its end or this, `result` tells.
+        Returns immediately; `result` reports whether the change completed first. A dropped change
+        leaves the previous layout in effect.
         """
         self._cancelled = reason
         self._cancel(self)
@@ -218,9 +220,7 @@ class Moves:
                 raise
             else:
                 return
-        raise OperationError(
-            f"nobody knows whether {move._name()} has begun; status() tells whether it is there"
-        )
+        raise OperationError(f"could not determine whether {move._name()} has started; check status()")
 
     def _is_under_way(self, move: Move) -> bool:
         try:
@@ -301,10 +301,10 @@ class Moves:
         out = sorted(parties.difference(config.storages))
         mute = sorted(parties.intersection(config.pending))
         if out:
-            return f"{', '.join(map(str, out))}, which had a part in it, has failed"
+            return f"participant {', '.join(map(str, out))} has failed"
         if mute:
-            return f"{', '.join(map(str, mute))}, which had a part in it, answers no more"
-        return move._cancelled or "somebody called it off, or a change before it was dropped"
+            return f"participant {', '.join(map(str, mute))} is not responding"
+        return move._cancelled or "it was cancelled, or an earlier change was dropped"
 
     def cancel(self, move: Move) -> None:
         """Have a move dropped, if it has begun and not ended."""

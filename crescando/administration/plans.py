@@ -50,7 +50,7 @@ class PlannedCopy:
 
 @dataclass(frozen=True, slots=True)
 class PlannedDelete:
-    """Rows that a process would give up when everything has been copied."""
+    """Rows that a process would delete after all transfers complete."""
 
     process: ProcessId
     scope: Scope
@@ -58,30 +58,33 @@ class PlannedDelete:
     n_bytes: int
 
     def __str__(self) -> str:
-        return f"{self.process} gives up {_amount(self.rows, self.n_bytes)}, {share(self.scope)}"
+        return f"{self.process} deletes {_amount(self.rows, self.n_bytes)}, {share(self.scope)}"
 
 
 @dataclass(frozen=True, slots=True)
 class MovePlan:
-    """A change of the keyspace as it would be ordered now.
+    """A dry run of a ring change.
 
     Attributes
     ----------
     transformation : Transformation or None
-        None if what was asked for means none.
+        The change, or None if the request does not resolve to one.
     layout : MessageId or None
-        What it is planned for: it holds as long as this is the present layout.
+        The layout for which the plan is valid.
     before, after : Ring or None
-        The ring that the changes under way will give, and the one it would become.
+        The ring after the changes in progress, and the ring after this change.
     copies : tuple of PlannedCopy
+        The range transfers.
     deletes : tuple of PlannedDelete
+        The rows deleted after the transfers.
     risk : Risk
-        What single further failures would do; `risk_text` says it in words.
+        The effect of one more failure; see `risk_text`.
     is_complete : bool
-        Whether the search for the best plan looked at every minimal one; else it stopped early.
+        Whether the planner examined every minimal plan instead of stopping early.
     warnings : tuple of str
+        Problems that do not prevent the change.
     refusal : str
-        Why the order would refuse it, and what to do; empty if it would not.
+        Why the change would be refused; empty if it would be accepted.
     """
 
     transformation: Transformation | None
@@ -97,41 +100,42 @@ class MovePlan:
 
     @property
     def rows(self) -> int:
-        """How many rows would be copied, a row that goes to two processes counted twice."""
+        """The number of rows to transfer, counted once per receiver."""
         return sum(copy.rows for copy in self.copies)
 
     @property
     def n_bytes(self) -> int:
-        """What these rows take, about."""
+        """The estimated size of the rows to transfer."""
         return sum(copy.n_bytes for copy in self.copies)
 
     @property
     def weights(self) -> tuple[Weight, ...]:
-        """Rows and bytes of each copy."""
+        """The rows and bytes of each transfer."""
         return tuple((copy.rows, copy.n_bytes) for copy in self.copies)
 
     @property
     def instructions(self) -> tuple[Copy, ...]:
-        """The instruction list, as it is ordered."""
+        """The instructions that would be appended to the log."""
         return tuple(Copy(copy.sender, copy.receiver, copy.scope) for copy in self.copies)
 
     @property
     def risk_text(self) -> str:
-        """What a single further failure could do meanwhile, in words."""
+        """A description of the effect of one more failure during the change."""
         if not self.risk:
             return "nothing is at risk"
         f = len(self.risk)
         worst = next((f - place for place, groups in enumerate(self.risk) if groups), 0)
         if worst == f:
             return (
-                f"one further failure, and those that receive from it, would take all {f} copies of a range "
-                f"in {self.risk[0]} of the cases that there are; the change would be dropped in time "
-                "where its receivers can still be told, so wait until failed processes are replaced"
+                f"in {self.risk[0]} case(s), one more failure that spreads to the receivers of the failed "
+                f"process would lose all {f} replicas of a range; the change is dropped in time only if "
+                "the receivers are reachable, so wait until failed processes are replaced"
             )
         left = f - worst
         return (
-            f"whichever single process fails meanwhile, at least {left} of {f} "
-            f"{'copy' if f == 1 else 'copies'} of every range {'stays' if left == 1 else 'stay'} whole"
+            f"if any single process fails during the change, at least {left} of {f} "
+            f"{'replica' if f == 1 else 'replicas'} of every range {'remains' if left == 1 else 'remain'} "
+            "intact"
         )
 
     def __str__(self) -> str:
@@ -150,7 +154,7 @@ class MovePlan:
         yield from (f"  {delete}" for delete in self.deletes)
         yield f"  risk: {self.risk_text}"
         if not self.is_complete:
-            yield "  the search for the safest plan stopped early; this is the best of those it looked at"
+            yield "  the search for the safest plan stopped early; this is the best plan found"
         yield from (f"  warning: {warning}" for warning in self.warnings)
 
 
@@ -162,7 +166,7 @@ def describe(transformation: Transformation) -> str:
         case Contract(process, force):
             return f"contract: {process} leaves the ring{', by force' if force else ''}"
         case Replace(process, by):
-            return f"replace: {by} takes the place of {process}"
+            return f"replace: {by} replaces {process}"
         case Rebalance(process, at):
             return f"rebalance: {process} moves to ring position {at:#018x}"
 
@@ -269,18 +273,21 @@ def _warnings(config: Rubberband, after: Ring, weights: Weights) -> Iterator[str
         if low == high:
             rows = weights.rows_in(KeyRange(low, high))
             yield (
-                f"ring position {low:#018x} alone holds {rows:,} rows, more than 1/{2 * n} of all: no change "
-                "of the ring divides them; partition their table by a key of more values"
+                f"ring position {low:#018x} alone holds {rows:,} rows, more than 1/{2 * n} of the total, "
+                "and cannot be split; partition the table by a key with more distinct values"
             )
     behind = len(config.changes)
     if behind:
-        yield f"it is queued behind {behind} {'change' if behind == 1 else 'changes'}, and dropped if one is"
+        yield (
+            f"the change is queued behind {behind} {'change' if behind == 1 else 'changes'} and is dropped "
+            "if an earlier one is dropped"
+        )
     if after.replication < after.promised:
         yield (
-            f"{after.replication} of {after.promised} promised copies of every row are left; "
-            "expand, and there are more again"
+            f"only {after.replication} of {after.promised} configured replicas of each row remain; expand "
+            "the ring to restore them"
         )
     missing = _failed(config, after)
     if missing:
         names = ", ".join(map(str, sorted(missing)))
-        yield f"fewer copies than promised, since {names} has failed and is not replaced"
+        yield f"fewer replicas than configured, because {names} has failed and has not been replaced"

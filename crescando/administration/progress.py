@@ -16,23 +16,23 @@ State = Literal["planning", "queued", "copying", "done", "dropped", "failed"]
 
 @dataclass(frozen=True, slots=True)
 class Progress:
-    """How far a change of the keyspace is.
+    """The progress of a ring change.
 
     Attributes
     ----------
     state : str
-        ``planning`` until it is ordered, ``queued`` behind others (its rows may come already),
-        ``copying``, and what it ended as: ``done``, ``dropped``, or ``failed`` if it never began.
+        ``planning`` until the change is in the log, ``queued`` behind other changes (transfers may
+        already run), ``copying``, and finally ``done``, ``dropped``, or ``failed`` if it never started.
     copies, ready : int
-        Copies that it consists of, and those that have arrived.
+        The total and completed numbers of range transfers.
     rows, rows_total : int
-        Rows that have arrived, and all, as far as that is known.
+        The rows received, and the total as far as known.
     n_bytes, bytes_total : int
-        The same in bytes, about.
+        The corresponding estimated sizes.
     eta_s : float or None
-        When to expect the last row, in seconds; None as long as nobody can tell.
+        Estimated seconds until the last row arrives, or None if unknown.
     blocker : str
-        What it waits for.
+        What the change is waiting for.
     """
 
     state: State = "planning"
@@ -47,7 +47,7 @@ class Progress:
 
     @property
     def percent(self) -> float:
-        """How much of it is done, from 0 to 100."""
+        """The percentage completed, from 0 to 100."""
         if self.state == "done":
             return 100.0
         if self.rows_total:
@@ -60,7 +60,7 @@ class Progress:
             told += f", {self.rows:,} of {self.rows_total:,} rows"
         if self.eta_s is not None and self.state == "copying":
             told += f", {self.eta_s:.0f} s left"
-        return told + (f"; waits for this: {self.blocker}" if self.blocker else "")
+        return told + (f"; blocked by: {self.blocker}" if self.blocker else "")
 
 
 @dataclass(frozen=True, slots=True)
@@ -110,7 +110,7 @@ def progress_of(
             continue
         if here is None:
             if copy.receiver in told.silent:
-                blocker = blocker or f"{copy.receiver} does not answer"
+                blocker = blocker or f"{copy.receiver} is not responding"
             eta_s = None
             continue
         rows, n_bytes = rows + here.rows, n_bytes + here.bytes
@@ -119,7 +119,7 @@ def progress_of(
         if eta_s is not None and left > 0:
             eta_s = max(eta_s, left / here.rows_s) if here.rows_s > 0 else None
     if place and change.is_complete:
-        blocker = "the change before it"
+        blocker = "the previous change"
     return Progress(
         "queued" if place else "copying",
         len(change.copies),

@@ -69,7 +69,7 @@ class Questions:
         CrescandoError
             If nobody leads, or nobody answers in time.
         """
-        layout: tuple[int, Rubberband] = answer(self._backend().layout(), timeout_s, "the router that leads")
+        layout: tuple[int, Rubberband] = answer(self._backend().layout(), timeout_s, "the lead router")
         return layout
 
     def plan(
@@ -113,7 +113,7 @@ class Questions:
             for part in coarse:
                 del known[part]
             wanted = [finer for part in coarse for finer in cut(part, PARTS)]
-        return weights, tuple(f"not weighed: {each}" for each in sorted(silent))
+        return weights, tuple(f"size estimate is incomplete: {each}" for each in sorted(silent))
 
     def retire(self, name: Name, timeout_s: float) -> ProcessId:
         """Have a process leave that holds no position; gives it when it is no member any more.
@@ -142,9 +142,9 @@ class Questions:
             if not config.is_member(process):
                 return process
             if fault is not None:
-                raise CrescandoError(f"{process} cannot be asked to leave: {fault}") from fault
+                raise CrescandoError(f"could not ask {process} to leave: {fault}") from fault
             if time.monotonic() > deadline_s:
-                raise DeadlineError(f"{process} has not left within {timeout_s:.1f} s")
+                raise DeadlineError(f"{process} did not leave within {timeout_s:.1f} s")
             time.sleep(RETIRE_POLL_S)
 
     def copies(self, changes: Changes) -> Copying:
@@ -187,7 +187,7 @@ class Questions:
             if isinstance(told, Weighs) and len(told.weights) == len(asked[owner]):
                 found.update(zip(asked[owner], told.weights, strict=True))
             else:
-                silent.add(f"{owner} has too much to do")
+                silent.add(f"{owner} is overloaded")
         return found
 
 
@@ -206,4 +206,4 @@ def answer(future: Future[Any], timeout_s: float, whom: str) -> Any:
     try:
         return future.result(max(0.0, timeout_s))
     except TimeoutError:
-        raise DeadlineError(f"{whom} has not answered within {timeout_s:.1f} s") from None
+        raise DeadlineError(f"{whom} did not respond within {timeout_s:.1f} s") from None

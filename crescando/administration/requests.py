@@ -37,7 +37,7 @@ MEANT = {
 }
 """What may be said of each action."""
 
-ON_RING = "of the ring or on standby"
+ON_RING = "on the ring or on standby"
 
 GAIN_MIN = 0.02
 """A rebalancing that nobody asked a position for must lighten the heaviest process by so large a share."""
@@ -73,24 +73,24 @@ class Wish:
 
     def __post_init__(self) -> None:
         if self.action not in get_args(Action):
-            raise SpecError(f"{self.action!r} is no transformation; there are {', '.join(get_args(Action))}")
+            raise SpecError(f"unknown action {self.action!r}; use one of {', '.join(get_args(Action))}")
         for name in ("process", "by"):
             value = getattr(self, name)
             if value is not None and not isinstance(value, ProcessId | str):
                 raise SpecError(f"{name} must be a process or its name, such as 'storage/s2', not {value!r}")
         if not isinstance(self.force, bool):
-            raise SpecError(f"force is True or False, not {self.force!r}")
+            raise SpecError(f"force must be True or False, not {self.force!r}")
         for name in ("at", "by", "force"):
             is_said = getattr(self, name) is not None and getattr(self, name) is not False
             if is_said and name not in MEANT[self.action]:
-                raise SpecError(f"{self.action} takes no {name}")
+                raise SpecError(f"{self.action} does not accept the argument {name!r}")
         if self.at is not None:
             if isinstance(self.at, bool) or not isinstance(self.at, int):
-                raise SpecError(f"at must be a ring position, a whole number, not {self.at!r}")
+                raise SpecError(f"at must be an integer ring position, not {self.at!r}")
             if not 0 <= self.at <= RING_MAX:
-                raise SpecError(f"ring position {self.at} does not lie in [0, {RING_MAX}]")
+                raise SpecError(f"ring position {self.at} is outside the range [0, {RING_MAX}]")
         if self.process is None and self.action in ("contract", "replace"):
-            raise SpecError(f"{self.action} needs to be told which process; status() names them")
+            raise SpecError(f"{self.action} requires a process; status() lists the processes")
 
     @property
     def needs_weights(self) -> bool:
@@ -126,7 +126,9 @@ class Wish:
                 return Rebalance(process, self.at)
             movable = [process]
         elif self.at is not None:
-            raise SpecError("which process is to take the ring position? rebalance(process, at=…)")
+            raise SpecError(
+                "rebalance requires a process when a position is given; use rebalance(process, at=...)"
+            )
         else:
             movable = sorted(able(config) & set(ring.processes))
         before = max(loads(ring, weights).values())
@@ -135,12 +137,12 @@ class Wish:
             change = Rebalance(process, best_position(ring, process, weights))
             found.append((max(loads(transformed(ring, change), weights).values()), change.process, change))
         if not found:
-            raise SpecError("no process of the ring answers; wait until one does")
+            raise SpecError("no process on the ring is responding; retry later")
         heaviest, _, change = min(found)
         if heaviest > before * (1 - GAIN_MIN):
             raise SpecError(
-                f"no other position of {' or '.join(map(str, movable))} would make the heaviest process much "
-                "lighter; give the position yourself, move another process, or expand"
+                f"moving {' or '.join(map(str, movable))} would not significantly shrink the largest "
+                "process; specify a position, move another process, or expand the ring"
             )
         return change
 
@@ -150,14 +152,12 @@ class Wish:
             waiting = standbys(config)
             if not waiting:
                 raise SpecError(
-                    "no storage process is on standby; start one, which joins by itself, and ask again"
+                    "no storage process is on standby; start one (it joins automatically) and retry"
                 )
             return waiting[0]
         process = identify(name, known_storages(config), ON_RING)
         if process not in config.storages:
-            raise SpecError(
-                f"{process} has failed or has left; start its node again, and it joins on standby"
-            )
+            raise SpecError(f"{process} has failed or has left; restart its node to rejoin as a standby")
         return process
 
     @staticmethod
@@ -165,8 +165,8 @@ class Wish:
         assert name is not None
         process = identify(name, known_storages(config), ON_RING)
         if process not in ring.processes:
-            behind = " when the changes under way have ended" if process in config.ring.processes else ""
-            raise SpecError(f"{process} has no ring position{behind}: it was replaced or stands by")
+            behind = " after the changes in progress complete" if process in config.ring.processes else ""
+            raise SpecError(f"{process} has no ring position{behind}: it was replaced or is on standby")
         return process
 
 

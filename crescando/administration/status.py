@@ -21,14 +21,16 @@ from crescando.types import KeyRange, ProcessId
 
 @dataclass(frozen=True, slots=True)
 class ProcessStatus:
-    """One process of a cluster.
+    """The status of one process.
 
     Attributes
     ----------
     process : ProcessId
+        The process.
     is_alive : bool
+        Whether it is running.
     reason : str
-        Why it is not, if it is not.
+        Why it is down; empty otherwise.
     """
 
     process: ProcessId
@@ -43,11 +45,12 @@ class Place:
     Attributes
     ----------
     at : int
-        Its ring position.
+        The ring position.
     process : ProcessId
+        The storage process.
     state : str
-        ``serving``; ``failed`` if it was declared so and is not replaced; ``silent`` if a majority
-        of the supers suspects it and nobody else lives who holds some range.
+        ``serving``; ``failed`` if declared failed and not yet replaced; or ``silent`` if a majority of
+        the supers suspects it but it holds the last live replica of a range.
     """
 
     at: int
@@ -57,17 +60,18 @@ class Place:
 
 @dataclass(frozen=True, slots=True)
 class RangeStatus:
-    """A range of the ring, and who serves it.
+    """A key range and its replicas.
 
     Attributes
     ----------
     key_range : KeyRange
+        The range.
     owners : tuple of ProcessId
-        Those that live, in the order of the ring.
+        The live replicas, in ring order.
     replication : int
-        How many there should be.
+        The configured number of replicas.
     is_available : bool
-        Whether at least one of them answers.
+        Whether at least one replica is responding.
     """
 
     key_range: KeyRange
@@ -78,17 +82,18 @@ class RangeStatus:
 
 @dataclass(frozen=True, slots=True)
 class ChangeStatus:
-    """A change of the keyspace under way.
+    """A ring change in progress.
 
     Attributes
     ----------
     change : MessageId
-        The message that began it.
+        The message that started the change.
     transformation : Transformation
+        The change to the ring.
     copies, ready : int
-        Copies that it consists of, and those that have arrived.
+        The total and completed numbers of range transfers.
     progress : Progress or None
-        More of it, as far as its receivers tell.
+        Details reported by the receivers.
     """
 
     change: MessageId
@@ -98,37 +103,38 @@ class ChangeStatus:
     progress: Progress | None = None
 
     def __str__(self) -> str:
-        told = self.progress or f"{self.ready} of {self.copies} copies have arrived"
+        told = self.progress or f"{self.ready} of {self.copies} transfers completed"
         return f"{describe(self.transformation)}: {told}"
 
 
 @dataclass(frozen=True, slots=True)
 class ClusterStatus:
-    """A cluster at a glance.
+    """The status of a cluster.
 
     Attributes
     ----------
     lead_router : ProcessId or None
-        The router that leads now, if one does.
+        The current leader, if any.
     position : int
-        Of the last message that router has learned.
+        The last log position that the leader has learned.
     routers, storages, supers : tuple of ProcessStatus
+        The processes of each role.
     replication : int
-        How many copies of each row are promised.
+        The configured number of replicas of each row.
     ring : tuple of Place
-        Ascending.
+        The ring members, by ascending position.
     ranges : tuple of RangeStatus
-        Ascending; together they are the whole ring.
+        The key ranges in ascending order; they cover the whole ring.
     standbys : tuple of ProcessId
-        Storage processes that wait to be given a position.
+        Storage processes without a ring position.
     changes : tuple of ChangeStatus
-        Changes of the keyspace under way, in the order in which they end.
+        Ring changes in progress, in the order in which they will complete.
     suspicions : mapping of ProcessId to tuple of ProcessId
-        Which supers suspect whom.
+        For each suspected process, the supers that suspect it.
     layout : MessageId or None
-        The message that made the present layout, or the one that is to come.
+        The message that created the current or pending layout.
     stale : str
-        Why the configuration told here is not the present one; empty if it is.
+        Why this status may be out of date; empty if it is current.
     """
 
     lead_router: ProcessId | None
@@ -152,12 +158,12 @@ class ClusterStatus:
 
     @property
     def unavailable(self) -> tuple[KeyRange, ...]:
-        """Ranges of which nobody answers who holds them."""
+        """Key ranges without a responding replica."""
         return tuple(each.key_range for each in self.ranges if not each.is_available)
 
     @property
     def degraded(self) -> tuple[KeyRange, ...]:
-        """Ranges of which fewer copies live than are promised."""
+        """Key ranges with fewer live replicas than configured."""
         return tuple(each.key_range for each in self.ranges if len(each.owners) < each.replication)
 
     def __str__(self) -> str:
@@ -166,20 +172,20 @@ class ClusterStatus:
     def _lines(self) -> Iterator[str]:
         yield f"led by {self.lead_router or 'no router'}, at position {self.position}"
         if self.stale:
-            yield f"  what follows may be old: {self.stale}"
+            yield f"  this status may be stale: {self.stale}"
         for title, processes in (("routers", self.routers), ("supers", self.supers)):
             if processes:
                 yield f"  {title}: {', '.join(map(_named, processes))}"
         down = {status.process: status.reason for status in self.storages if not status.is_alive}
-        yield f"  ring of {len(self.ring)}, {self.replication} copies of each row"
+        yield f"  ring of {len(self.ring)}, replication {self.replication}"
         for place in self.ring:
             reason = f" ({down[place.process]})" if down.get(place.process) else ""
             yield f"    {place.at:#018x}  {place.process}  {place.state}{reason}"
-        yield f"  on standby: {', '.join(map(str, self.standbys)) or 'nobody'}"
+        yield f"  on standby: {', '.join(map(str, self.standbys)) or 'none'}"
         if self.degraded:
-            yield f"  fewer copies than promised of {share(self.degraded)}"
+            yield f"  under-replicated: {share(self.degraded)}"
         if self.unavailable:
-            yield f"  unavailable: {share(self.unavailable)}, until one who holds it answers"
+            yield f"  unavailable: {share(self.unavailable)}, until a replica responds"
         for accused, voters in sorted(self.suspicions.items()):
             yield f"  {accused} is suspected by {', '.join(map(str, voters))}"
         for change in self.changes:

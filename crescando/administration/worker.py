@@ -89,8 +89,8 @@ class Worker:
             try:
                 pause_s = self._look()
             except Exception as error:  # Whatever it is, this thread goes on.
-                logger.error("an administrator's look fails: %r", error, exc_info=error)
+                logger.error("could not poll the changes in progress: %r", error, exc_info=error)
                 self._failed(error)
                 pause_s = None
         for _, future in left:
-            future.set_exception(ClosedError("the store was closed before this was done"))
+            future.set_exception(ClosedError("the store was closed before the request completed"))

@@ -1,8 +1,7 @@
-"""The composition root: `open` makes an embedded cluster, and `Cluster` looks after it.
+"""Embedded clusters: `open` starts one, and `Cluster` manages it.
 
-Every process of the cluster lives in this process: the protocol cores share
-one event loop in one background thread, and the storage processes take turns at
-scanning in another. The same cores run in the simulator.
+All roles run inside the calling process. Their state machines share one event loop in a background
+thread, and the storage processes take turns on the scan threads.
 """
 
 from __future__ import annotations
@@ -44,13 +43,14 @@ logger = logging.getLogger(__name__)
 class Cluster(Administration):
     """The processes of an embedded store.
 
-    Made by `open`; reached as ``store.cluster``.
+    Created by `open` and available as ``store.cluster``.
 
     Parameters
     ----------
     spec : ClusterSpec
+        The cluster settings.
     seed : int or None
-        Of election jitter; chance does not otherwise enter. None: not fixed.
+        Seed for election jitter, the only use of randomness. None selects a random seed.
     """
 
     def __init__(
@@ -88,7 +88,7 @@ class Cluster(Administration):
     # Sessions.
 
     def connect(self, name: str) -> LoopBackend:
-        """Start a client process of its own."""
+        """Start a new client process and return its backend."""
 
         def make() -> ProcessId:
             self._n_clients += 1
@@ -103,9 +103,9 @@ class Cluster(Administration):
         self._backends.pop(client, None)
 
     def serve(self, address: str, tls: Path | str) -> str:
-        """Let clients outside use the store; see `Store.serve`."""
+        """Accept connections from remote clients; see `Store.serve`."""
         if self._server is not None:
-            raise SpecError("the store serves already; it has one address")
+            raise SpecError("the store is already serving; it can listen on only one address")
         server = Server(self._loop, self._transport, self._processes, self._routers.present, tls)
         url = server.start(address)
         self._server = server
@@ -139,12 +139,12 @@ class Cluster(Administration):
         return tuple(ProcessStatus(process, state.is_running, state.reason) for process, state in known)
 
     def kill(self, process: ProcessId | str) -> None:
-        """Let a process fail silently, with everything in its memory.
+        """Simulate a crash of a process, which loses all its state.
 
         Parameters
         ----------
         process : ProcessId or str
-            The identity, or ``"storage/s2"``.
+            The process or its name, such as ``"storage/s2"``.
 
         Raises
         ------
@@ -158,44 +158,44 @@ class Cluster(Administration):
     # Processes that come and go.
 
     def start_storage(self, node: str | None = None, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a storage process, which stands by; returns when it is a member.
+        """Start a standby storage process and wait until it has joined.
 
         Parameters
         ----------
         node : str, optional
-            A new one, or one whose process has ended; the next free name by default.
+            A new node name, or that of a stopped process. Defaults to the next free name.
 
         Raises
         ------
         SpecError
-            If a process of that name runs.
+            If a process with that name is running.
         DeadlineError
-            If it takes longer than `timeout_s`; it may join yet.
+            If the process does not join within ``timeout_s``. It may still join later.
         """
         return self._standbys.add("storage", node, timeout_s=timeout_s)
 
     def start_super(self, node: str | None = None, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a super process; as `start_storage`."""
+        """Start a super and wait until it has joined; see `start_storage`."""
         return self._standbys.add("super", node, timeout_s=timeout_s)
 
     def routers(self) -> tuple[ProcessId, ...]:
-        """Give the members of the ordering group, as the newest change makes them."""
+        """Return the members of the router group after the latest membership change."""
         return self._loop.call(self._routers.present)
 
     def add_router(self, *, timeout_s: float = 10.0) -> ProcessId:
-        """Let the ordering group grow by a new router; see `RouterGroup.add`."""
+        """Start a router and add it to the router group."""
         return self._routers.add(timeout_s=timeout_s)
 
     def remove_router(self, process: ProcessId | str, *, timeout_s: float = 10.0) -> None:
-        """Let the ordering group shrink by a router, alive or dead; see `RouterGroup.remove`."""
+        """Remove a running or failed router from the router group."""
         self._routers.remove(process, timeout_s=timeout_s)
 
     def restart_router(self, process: ProcessId | str, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a router's node again, as a new incarnation; see `RouterGroup.restart`."""
+        """Restart a router as a new incarnation. A majority must remain without it."""
         return self._routers.restart(process, timeout_s=timeout_s)
 
     def config(self) -> Rubberband:
-        """Give the newest routing configuration that a running router has learned."""
+        """Return the latest routing configuration known to a running router."""
 
         def newest() -> Rubberband:
             routers = [
@@ -213,12 +213,12 @@ class Cluster(Administration):
         return self._loop.call(newest)
 
     def replicas(self, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
-        """Give every live replica of every ring range of a table.
+        """Return the live replicas of every key range of a table.
 
         Returns
         -------
         tuple of (ProcessId, KeyRange)
-            In ring order; each range once per live owner.
+            One entry for each range and live replica, in ring order.
         """
         return live_replicas(self.config(), table)
 
@@ -230,18 +230,18 @@ class Cluster(Administration):
         *,
         timeout_s: float = READ_REPLICA_S,
     ) -> Answer:
-        """Give one replica's rows of a ring range, behind what it executes in its present cycle.
+        """Return the rows that one replica holds in a key range after its current scan cycle.
 
         Raises
         ------
         CrescandoError
-            If the process cannot be reached, or goes away meanwhile.
+            If the process is unreachable or disconnects.
         """
         target = self._processes.identify(process)
         return read_replica(self.default, target, key_range, table, timeout_s)
 
     def statistics(self) -> dict[str, dict[str, int]]:
-        """Give counters per process that is running."""
+        """Return the counters of each running process."""
         return self._loop.call(self._statistics)
 
     def _statistics(self) -> dict[str, dict[str, int]]:
@@ -256,13 +256,13 @@ class Cluster(Administration):
     # The end.
 
     def shutdown(self, timeout_s: float) -> None:
-        """Stop every process and every thread."""
+        """Stop all processes and threads."""
         if self.on_shutdown is not None:
             self.on_shutdown()
         deadline_s = time.monotonic() + timeout_s
         self.leave(timeout_s)
         for backend in list(self._backends.values()):
-            backend.abandon("the store was closed before the operation had an outcome")
+            backend.abandon("the store was closed before the operation completed")
 
         def stop() -> None:
             if self._server is not None:
@@ -275,7 +275,7 @@ class Cluster(Administration):
         try:
             self._loop.call(stop, max(0.1, deadline_s - time.monotonic()))
         except CrescandoError as error:
-            logger.warning("the store's loop does not answer: %s", error)
+            logger.warning("the store's event loop is not responding: %s", error)
         self._scanner.close(max(0.1, deadline_s - time.monotonic()))
         self._team.close(max(0.1, deadline_s - time.monotonic()))
         self._loop.stop(max(0.1, deadline_s - time.monotonic()))
@@ -305,37 +305,37 @@ def open(  # The verb that users know.
     seed: int | None = None,
     timeout_s: float = 30.0,
 ) -> Store[Cluster]:
-    """Open an embedded store: a whole cluster in this process.
+    """Open an embedded store, which runs a whole cluster in this process.
 
     Parameters
     ----------
-    routers, storages, supers, replication : int
-        How many processes of each role, and copies of each row. Replicas of
-        one process share its fate: more than one of each is for trying out
-        failures, and for tests.
+    routers, storages, supers : int
+        Number of processes of each role. All run in the calling process and end with it, so values
+        above 1 are mainly useful for testing failures.
+    replication : int
+        Number of replicas of each row.
     spec : ClusterSpec, optional
-        Everything else that can be set; instead of the numbers above.
+        The complete settings. Cannot be combined with the counts above.
     seed : int, optional
-        Fixes the election jitter.
+        Seed for election jitter.
     timeout_s : float
-        How long the store's calls wait if they do not say.
+        Default timeout of the store's calls, in seconds.
 
     Returns
     -------
     Store
-        A context manager. Its rows live in memory only. One that is dropped
-        without `close` goes on, since its tables may be in use, until the
-        interpreter ends.
+        A context manager. Data is held in memory only. A store that is not closed runs until the
+        interpreter exits, because its tables may still be in use.
 
     Raises
     ------
     SpecError
-        If such a cluster cannot be.
+        If the settings are invalid.
     """
     if spec is None:
         spec = ClusterSpec(routers=routers, storages=storages, supers=supers, replication=replication)
     elif (routers, storages, supers, replication) != (1, 1, 1, 1):
-        raise SpecError("give either a spec or the numbers of processes, not both")
+        raise SpecError("specify either a spec or process counts, not both")
     cluster = Cluster(spec, seed=seed, timeout_s=timeout_s)
     store = Store(
         cluster.default,

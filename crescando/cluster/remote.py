@@ -1,8 +1,7 @@
-"""A store behind a network: `connect` finds a cluster from the address of any of its processes.
+"""Remote clusters: `connect` discovers a cluster from the address of any of its nodes.
 
-The client processes of such a store run here, in one background thread, and
-reach the cluster's over mutual TLS. Everything but the transport is what an
-embedded store has too.
+Client processes run in one local background thread and reach the cluster over mutual TLS. Only the
+transport differs from an embedded store.
 """
 
 from __future__ import annotations
@@ -77,25 +76,25 @@ CONNECT_S = 10.0
 
 
 class RemoteCluster(Administration):
-    """A cluster behind a network; reached as ``store.cluster``.
+    """A cluster that is accessed over the network.
 
-    Made by `connect`.
+    Created by `connect` and available as ``store.cluster``.
 
     Parameters
     ----------
     entries : sequence of (host, port)
-        Some of its processes.
+        Addresses of one or more nodes.
     credentials : FileCredentials
-        Of a client.
+        The client's credentials.
     connect_s : float
-        How long to look for the cluster.
+        Timeout for discovering the cluster, in seconds.
     timeout_s : float
-        How long questions wait if they do not say.
+        Default timeout of administrative requests, in seconds.
 
     Raises
     ------
     CrescandoError
-        If the cluster cannot be found, or does not believe this client.
+        If the cluster cannot be found or rejects the credentials.
     """
 
     def __init__(
@@ -120,7 +119,8 @@ class RemoteCluster(Administration):
         clients = [each for each in credentials.certificate.identities if each.role == "client"]
         if len(clients) != 1:
             raise CredentialsError(
-                str(credentials.path), "it must be the file of one client: role client/NAME"
+                str(credentials.path),
+                "the certificate must identify exactly one client; use one issued for client/NAME",
             )
         self.name, _, self._node = clients[0]
         self._credentials = credentials
@@ -178,12 +178,14 @@ class RemoteCluster(Administration):
         there = await self._transport.ask(address)
         nodes = [process for process in there if process.role == NODE]
         if not nodes:
-            raise SessionRefusedError(f"{address[0]}:{address[1]}", "no node answers there", True)
+            raise SessionRefusedError(
+                f"{address[0]}:{address[1]}", "no node is responding at this address", True
+            )
         self._book.learn(Place(NODE, node.node, *address) for node in nodes)
         self._nodes = nodes
         if not await self._refresh():
             fault = self._transport.error_of(nodes[0])
-            why = fault.reason if fault is not None else "it knows no router that takes part"
+            why = fault.reason if fault is not None else "the node knows of no active router"
             raise SessionRefusedError(str(nodes[0]), why, fault is not None and fault.is_permanent)
         return self._described
 
@@ -219,7 +221,7 @@ class RemoteCluster(Administration):
     # Sessions.
 
     def connect(self, name: str) -> LoopBackend:
-        """Start a client process of its own; `name` is for its user."""
+        """Start a new client process and return its backend; ``name`` is only a label."""
         me = self._next_process()
         if self._backends:
             # Much may have changed since the first one was started.
@@ -252,14 +254,14 @@ class RemoteCluster(Administration):
     def described(
         self, timeout_s: float = CONNECT_S, *, patience_s: float = ANSWER_S
     ) -> dict[str, Described | None]:
-        """Ask every node that is known how it stands, all at once; None of those that cannot be asked.
+        """Query the state of all known nodes concurrently; unreachable nodes yield None.
 
         Parameters
         ----------
         timeout_s : float
-            How long all of it may take.
+            Overall timeout, in seconds.
         patience_s : float
-            How long each node may take to answer; one that was silent the last time gets less.
+            Timeout for each node. It is shortened for nodes that did not respond last time.
         """
         nodes = sorted({place.node for place in self._book.places() if place.role == NODE})
 
@@ -275,10 +277,10 @@ class RemoteCluster(Administration):
             self._silent = {node for node, each in told.items() if each is None}
             return told
         except TimeoutError:
-            raise DeadlineError(f"not every node has answered within {timeout_s:.0f} s") from None
+            raise DeadlineError(f"not all nodes responded within {timeout_s:.0f} s") from None
 
     def address_of(self, node: str) -> str:
-        """Give where a node listens; empty if nobody knows."""
+        """Return the address of a node, or an empty string if it is unknown."""
         address = self._book.locate(ProcessId(NODE, node))
         return "" if address is None else f"{address[0]}:{address[1]}"
 
@@ -296,12 +298,12 @@ class RemoteCluster(Administration):
         return tuple(status for status in self._hosted if status.process.role != "router")
 
     def members(self) -> tuple[ProcessId, ...]:
-        """Give the members of the ordering group, as the router that leads knows them.
+        """Return the members of the router group, as reported by the leader.
 
         Raises
         ------
         CrescandoError
-            If none leads.
+            If there is no leader.
         """
         for told in self.described().values():
             if told is not None and any(host.lead == host.process for host in told.hosts):
@@ -309,30 +311,30 @@ class RemoteCluster(Administration):
         raise CrescandoError(NOBODY_LEADS)
 
     def add_router(self, node: str, *, timeout_s: float = ROUTERS_S) -> ProcessId:
-        """Let the ordering group grow by a router that runs and stands by; returns when it is a member.
+        """Add a running standby router to the router group and wait until it is a member.
 
         Raises
         ------
         SpecError
-            If no such router runs.
+            If no such router is running.
         CrescandoError
-            If the routers refuse.
+            If the routers refuse the change.
         DeadlineError
-            If it takes longer than `timeout_s`.
+            If the change does not complete within ``timeout_s``.
         """
         return self._change_routers(_name_of(node), timeout_s, is_added=True)
 
     def remove_router(self, node: str, *, timeout_s: float = ROUTERS_S) -> ProcessId:
-        """Let the ordering group shrink by a router, alive or dead; returns when it is no member any more.
+        """Remove a running or failed router from the router group and wait for the change.
 
         Raises
         ------
         SpecError
             If there is no such member.
         CrescandoError
-            If the routers refuse: it is the last one, or too few would be left alive.
+            If it is the last router, or too few running routers would remain.
         DeadlineError
-            If it takes longer than `timeout_s`.
+            If the change does not complete within ``timeout_s``.
         """
         return self._change_routers(_name_of(node), timeout_s, is_added=False)
 
@@ -361,19 +363,19 @@ class RemoteCluster(Administration):
                 asked = self._asking.change_routers(node_of(name), wish)
                 fault = self._run(asked).result() or ""
                 if fault and not may_pass(fault, wish.add):
-                    raise CrescandoError(f"the routers do not change: {fault}")
+                    raise CrescandoError(f"cannot change the router group: {fault}")
             if time.monotonic() > deadline_s:
                 why = f": {fault}" if fault else ""
-                raise DeadlineError(f"the routers have not changed within {timeout_s:.1f} s{why}")
+                raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s{why}")
             time.sleep(LOOK_AGAIN_S)
 
     def config(self, timeout_s: float = CONNECT_S) -> Rubberband:
-        """Give the present routing configuration."""
+        """Return the current routing configuration."""
         _, config = self._questions.layout(timeout_s)
         return config
 
     def replicas(self, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
-        """Give every live replica of every ring range of a table, in ring order."""
+        """Return the live replicas of every key range of a table, in ring order."""
         return live_replicas(self.config(), table)
 
     def read_replica(
@@ -384,11 +386,11 @@ class RemoteCluster(Administration):
         *,
         timeout_s: float = READ_REPLICA_S,
     ) -> Answer:
-        """Give one replica's rows of a ring range; as in an embedded cluster."""
+        """Return the rows that one replica holds in a key range after its current scan cycle."""
         return read_replica(self.default, process, key_range, table, timeout_s)
 
     def statistics(self) -> dict[str, dict[str, int]]:
-        """Give counters per process that runs, and per client process of this store."""
+        """Return the counters of each running process, including this store's clients."""
         found = {
             str(host.process): host.counters
             for told in self.described().values()
@@ -402,13 +404,13 @@ class RemoteCluster(Administration):
     # The end.
 
     def shutdown(self, timeout_s: float) -> None:
-        """End every session and the thread; the cluster goes on."""
+        """Close all connections and stop the background thread. The cluster keeps running."""
         if self.on_shutdown is not None:
             self.on_shutdown()
         deadline_s = time.monotonic() + timeout_s
         self.leave(timeout_s)
         for backend in list(self._backends.values()):
-            backend.abandon("the store was closed before the operation had an outcome")
+            backend.abandon("the store was closed before the operation completed")
 
         def stop() -> None:
             if self._refreshing is not None:
@@ -419,7 +421,7 @@ class RemoteCluster(Administration):
         try:
             self._loop.call(stop, max(0.1, deadline_s - time.monotonic()))
         except CrescandoError as error:
-            logger.warning("the store's loop does not answer: %s", error)
+            logger.warning("the store's event loop is not responding: %s", error)
         self._loop.stop(max(0.1, deadline_s - time.monotonic()))
 
     def __repr__(self) -> str:
@@ -436,8 +438,8 @@ def _chosen(node: str, known: list[ProcessId], *, is_added: bool) -> ProcessId:
     found = [process for process in known if process.node == node]
     if not found:
         names = ", ".join(sorted({process.node for process in known}))
-        what = "no router of that name runs" if is_added else "no member has that name"
-        raise SpecError(f"{node!r}: {what}; there are {names}")
+        what = "no running router has that name" if is_added else "no member has that name"
+        raise SpecError(f"{node!r}: {what}; available: {names}")
     return max(found)
 
 
@@ -449,38 +451,38 @@ def connect(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Store[RemoteCluster]:
-    """Open the store of a cluster that runs elsewhere.
+    """Connect to a running cluster.
 
     Parameters
     ----------
     url : str
-        ``crescando://host:port,host:port``: some of the cluster's processes, best of all
-        its routers. One that answers is enough; it tells the others.
+        ``crescando://host:port,host:port``, listing one or more nodes, preferably the routers. One
+        reachable node is enough to discover the others.
     tls : path
-        The client's file, as ``crescando certs issue client/NAME`` writes it; or the
-        folder in which it is. To change the cluster itself it must give the right to (``issue --admin``).
+        The client's credentials file, as written by ``crescando certs issue client/NAME``, or its
+        directory. Changing the cluster requires a certificate issued with ``--admin``.
     client : str
-        The client's name, if `tls` is a folder.
+        The client name, if ``tls`` is a directory.
     connect_s : float
-        How long the cluster is looked for.
+        Timeout for discovering the cluster, in seconds.
     timeout_s : float
-        How long the store's calls wait if they do not say.
+        Default timeout of the store's calls, in seconds.
 
     Returns
     -------
     Store
-        As `crescando.open` gives it; closing it leaves the cluster as it is.
+        The same interface as `crescando.open` returns. Closing it does not stop the cluster.
 
     Raises
     ------
     SpecError
-        If the address is none.
+        If the URL is invalid.
     CredentialsError
         If the certificate cannot be used.
     SessionRefusedError
-        If the cluster does not believe this client, or is another one.
+        If the cluster rejects the certificate or is not the cluster that it was issued for.
     DeadlineError
-        If no router was found in time.
+        If no router is found within ``connect_s``.
     """
     entries = parse_url(url)
     cluster = RemoteCluster(
@@ -509,7 +511,7 @@ async def connect_async(
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Store[RemoteCluster]:
-    """Open the store of a cluster that runs elsewhere, without blocking the event loop; see `connect`."""
+    """Connect to a running cluster without blocking the event loop; see `connect`."""
     opening = partial(connect, url, tls=tls, client=client, connect_s=connect_s, timeout_s=timeout_s)
     return await asyncio.to_thread(opening)
 
@@ -523,7 +525,7 @@ def parse_url(url: str) -> tuple[tuple[str, int], ...]:
         If it is none.
     """
     if not isinstance(url, str) or not url.startswith(SCHEME):
-        raise SpecError(f"the address of a cluster is {SCHEME}host:port,host:port, not {url!r}")
+        raise SpecError(f"a cluster URL must have the form {SCHEME}host:port,host:port, not {url!r}")
     return tuple(
         parse_address(part.strip(), "each address")
         for part in url.removeprefix(SCHEME).rstrip("/").split(",")

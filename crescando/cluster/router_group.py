@@ -106,7 +106,7 @@ class RouterGroup:
         """
         router = self._processes.identify(process)
         if router.role != "router":
-            raise SpecError(f"{router} is no router; remove_router takes one")
+            raise SpecError(f"{router} is not a router; remove_router requires a router")
         deadline_s = time.monotonic() + timeout_s
         self._dismissed.add(router)
         try:
@@ -138,7 +138,7 @@ class RouterGroup:
         """
         former = self._processes.identify(process)
         if former.role != "router":
-            raise SpecError(f"{former} is no router; restart_router takes one")
+            raise SpecError(f"{former} is not a router; restart_router requires a router")
 
         def start() -> ProcessId:
             if self._processes[former].is_running:
@@ -146,8 +146,8 @@ class RouterGroup:
                 left = [p for p in members if p != former and self._processes[p].is_running]
                 if former in members and not Membership(0, members).is_quorum(left):
                     raise CrescandoError(
-                        f"without {former} no majority of the {len(members)} routers is left, "
-                        "and with it what they know; add a router, then remove this one"
+                        f"cannot restart {former}: it would leave no majority of the {len(members)} "
+                        "routers, and their state would be lost; add a router, then remove this one"
                     )
                 self._processes.end(former, "restarted")
             me = self._processes.next_incarnation(former)
@@ -171,7 +171,7 @@ class RouterGroup:
             time.sleep(ROUTERS_POLL_S)
             fault = self._loop.call(ask)
         if fault:
-            raise CrescandoError(f"the routers do not change: {fault}")
+            raise CrescandoError(f"cannot change the router group: {fault}")
         is_done = (lambda members: add in members) if add is not None else (lambda m: remove not in m)
         self._await(deadline_s - time.monotonic(), is_done)
 
@@ -193,7 +193,7 @@ class RouterGroup:
 
         while not self._loop.call(look):
             if time.monotonic() > deadline_s:
-                raise DeadlineError(f"the routers have not changed within {timeout_s:.1f} s")
+                raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s")
             time.sleep(ROUTERS_POLL_S)
 
     def _has_learned(self, me: ProcessId, instance: int) -> bool:

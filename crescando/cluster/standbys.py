@@ -103,7 +103,7 @@ class Standbys:
         deadline_s = time.monotonic() + timeout_s
         while not self._loop.call(lambda: self._has_joined(me)):
             if time.monotonic() > deadline_s:
-                raise DeadlineError(f"{me} has not joined within {timeout_s:.1f} s")
+                raise DeadlineError(f"{me} did not join within {timeout_s:.1f} s")
             time.sleep(JOIN_POLL_S)
         return me
 
@@ -116,12 +116,12 @@ class Standbys:
         if former is None:
             return ProcessId(role, node, 1)
         if self._processes[former].is_running:
-            raise SpecError(f"{former} runs; end it first, or start a node of another name")
+            raise SpecError(f"{former} is still running; stop it first, or use another node name")
         return self._processes.next_incarnation(former)
 
     def _has_joined(self, me: ProcessId) -> bool:
         hosted = self._processes[me]
         if not hosted.is_running:
-            raise CrescandoError(f"{me} stopped before it had joined: {hosted.reason}")
+            raise CrescandoError(f"{me} stopped before joining: {hosted.reason}")
         assert isinstance(hosted.core, Storage | Super)
         return hosted.core.following.is_joined

@@ -261,7 +261,7 @@ class LoopBackend:
 
         def answered(completion: Completion) -> None:
             if completion.error is not None or not isinstance(completion.outcome, ConfigState):
-                fail(done, completion.error or ClosedError("no answer"))
+                fail(done, completion.error or ClosedError("no response was received"))
                 return
             config = Rubberband.decode(completion.outcome.config)
             if not check(config, is_last=attempt >= CATALOG_ATTEMPTS):
@@ -332,7 +332,7 @@ class LoopBackend:
             if isinstance(state, ConfigState):
                 resolve(done, (state.position, Rubberband.decode(state.config)))
             else:
-                fail(done, completion.error or ClosedError("no answer"))
+                fail(done, completion.error or ClosedError("no response was received"))
 
         def start() -> None:
             self.core.ask_config(self._call_back(answered))
@@ -435,7 +435,7 @@ class LoopBackend:
                 if isinstance(completion.outcome, Explanation):
                     found.append(completion.outcome)
                 else:
-                    errors.append(completion.error or ClosedError("no answer"))
+                    errors.append(completion.error or ClosedError("no response was received"))
                 if len(found) + len(errors) == len(asked):
                     resolve(done, tuple(sorted(found, key=lambda each: each.process)))
 
@@ -474,7 +474,7 @@ class LoopBackend:
         except (TimeoutError, ClosedError):
             # The cluster will notice by itself that we are gone.
             pass
-        self.abandon("the session was closed before the operation had an outcome")
+        self.abandon("the session was closed before the operation completed")
         self._ended()
 
     def abandon(self, reason: str) -> None:

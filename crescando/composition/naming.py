@@ -32,5 +32,5 @@ def identify(name: Name, known: Iterable[ProcessId], among: str = "") -> Process
             return process
     names = tuple(sorted({f"{process.role}/{process.node}" for process in processes}))
     nearest = nearest_name(str(name), names)
-    hint = f"did you mean {nearest}?" if nearest else f"there are {', '.join(names)}"
-    raise SpecError(f"no process {among}{' ' if among else ''}is called {name}; {hint}")
+    hint = f"did you mean {nearest}?" if nearest else f"available: {', '.join(names)}"
+    raise SpecError(f"no process {among}{' ' if among else ''}is named {name}; {hint}")

@@ -1,4 +1,4 @@
-"""How much a client process asks of the others, and how much a storage process takes on."""
+"""Limits and timeouts of client and storage processes."""
 
 from __future__ import annotations
 
@@ -16,57 +16,62 @@ CYCLE_S = 0.010
 
 @dataclass(frozen=True, slots=True)
 class ClientLimits:
-    """Bounds of one client process.
+    """Limits and timeouts of one client process. Times are in seconds.
 
     Parameters
     ----------
-    batch_operations, batch_bytes : int
-        What one submission holds at most, one longer request apart. Each costs every process that
-        it passes a millisecond or so, whatever is in it; four thousand operations cost far more.
+    batch_operations : int
+        Maximum number of operations in one submission to the routers. Larger submissions amortise the
+        fixed cost that each one has in every process it passes through.
+    batch_bytes : int
+        Maximum size of one submission. A single larger request may exceed it.
     request_bytes : int
-        How long one request may be: an insert that is longer is cut, what cannot be cut is
-        refused. Outside of a store that serves it is what the cluster takes.
+        Maximum size of one request. A larger insert is split; a request that cannot be split is
+        refused. Remote clients use the cluster's limit.
     open_submissions : int
-        Submissions that may be unstable at once; what is submitted meanwhile
-        waits and makes the next one larger.
+        Maximum number of submissions that are not yet stable (confirmed by all recipients). Further
+        operations wait and are batched into the next submission.
     open_operations : int
-        Operations that may be on their way at once, likewise: with more, those of other
-        clients would wait while these are ordered and told, and nothing would be done sooner.
+        Maximum number of operations in flight. Further operations wait, so that one client does not
+        delay the others.
     stall_s : float
-        Time after the last submission at which the next one is sent although
-        so many are open: an operation that waits for a dead range must not
-        hold up those of other ranges. At most `stalled_submissions` so.
+        Time since the last submission after which the next is sent even though the in-flight limits are
+        reached. This keeps an unavailable key range from blocking operations on other ranges.
+    stalled_submissions : int
+        Maximum number of unconfirmed submissions, including those sent after ``stall_s``.
     inquire_s : float
-        Time after which an operation that is stable, or whose owner's session
-        ended, and that has no outcome makes the client ask the owners.
+        Time after which the client asks the replicas for the missing outcome of an operation that is
+        stable or whose replica has disconnected.
     answer_s : float
-        How long a question waits for an owner that keeps silent.
+        Time to wait for a replica to respond to a direct request.
     give_up_s : float
-        How long owners are asked in vain before an operation ends without its
-        outcome. More than it takes to suspect an owner and to reach the others.
+        Time to keep asking replicas for an outcome before the operation ends without one. Should exceed
+        the time needed to detect a failed replica and reach the others.
     alone_s : float
-        How long, while none of them answers. No less than the owners remember a
-        client that was expelled because it was cut off.
+        Used instead of ``give_up_s`` while no replica responds. Should be at least ``storage.gone_s``.
     verdict_s : float
-        Time after which a client that was expelled waits no more for what
-        became of its last messages. More than a slow owner may take to confirm.
+        Time an expelled client waits for the outcomes of its last operations. Should exceed the time a
+        slow replica may take to confirm them.
     resubmissions : int
-        How often a read is sent again because its owner does not answer.
-    snapshot_reads, snapshot_bytes : int
-        Snapshot reads that may be open at once; others wait. Half of what a router
-        lets wait, where attempts that were given up may still be.
+        Maximum number of times a read is resent because its replica does not respond.
+    snapshot_reads : int
+        Maximum number of snapshot reads in flight; further reads wait. The default is half of the
+        router's queue limit, because abandoned attempts may still be queued there.
+    snapshot_bytes : int
+        Maximum total size of the snapshot read requests in flight; further reads wait.
     basic_reads : int
-        Basic reads that may be open at once, one message more apart; others wait.
+        Maximum number of basic reads in flight, which one message may exceed; further reads wait.
     beside_bytes : int
-        Bytes of chunks that may be on their way beside the order.
+        Maximum total size of the bulk load chunks in flight. Chunks are sent directly to storage
+        processes, bypassing the log.
     beside_s : float
-        How long a load's end waits for storage processes that do not say that they have all of it.
+        Time a bulk load waits for storage processes to acknowledge a chunk or the complete load.
     unreachable_s : float
-        Time without a session with any router after which nothing is taken.
+        Time without a connection to any router after which new operations are refused.
     silence_s : float
-        Time without a word of any router that may know a leader, after which
-        nothing is taken. As long as a client may be cut off, its sessions left
-        open, and yet be told what became of what it had sent.
+        Time without a message from any router that may know the leader after which new operations are
+        refused. A client that is partitioned for less time, with its connections open, can still learn
+        the outcomes of its operations.
     """
 
     batch_operations: int = 4096
@@ -93,73 +98,76 @@ class ClientLimits:
 
 @dataclass(frozen=True, slots=True)
 class StorageLimits:
-    """Bounds of one storage process.
+    """Limits and timeouts of one storage process. Times are in seconds.
 
     Parameters
     ----------
     cycle_operations : int
-        Operations that share one cycle at most; bounds every operation's latency.
+        Maximum number of operations that share one scan cycle. Bounds the latency of each operation.
     cycle_s : float
-        The time that one cycle is to take, as far as can be foreseen; half of it while some
-        clients wait for few reads and others for many. See `admission`.
+        Target duration of one scan cycle, based on estimated costs. It is halved while some clients
+        have few reads queued and others many.
     backlog_s : float
-        Work of so long a time may be queued before confirmations are withheld for a while, so
-        that whoever sends too much waits at the routers and not in front of everybody here.
+        Estimated duration of queued work above which the process applies backpressure by delaying
+        confirmations. Excess work then waits at the routers instead of delaying other clients.
     queue_bytes : int
-        Queued and executing work above which confirmations are withheld.
+        Size of queued and executing work above which confirmations are withheld.
     queue_s : float
-        Time that one cycle may take before confirmations are withheld: an
-        engine that is stuck must not look like one that keeps up.
-    shapes, shapes_bytes : int
-        Decoded statement shapes that are remembered, and their encodings' bytes.
+        Duration of a single cycle after which confirmations are withheld, so that a stuck engine is
+        detected.
+    shapes : int
+        Maximum number of decoded statements in the statement cache.
+    shapes_bytes : int
+        Maximum total encoded size of the statements in the statement cache.
     records : int
-        Outcomes of one client's writes that are kept until it has them; credit
-        lets no honest client come near.
+        Maximum number of unacknowledged write outcomes kept for one client. Flow control keeps a
+        correct client well below the default.
     gone_s : float
-        How long outcomes are kept of a client that was voted out: it may only have
-        been cut off, and come back to ask.
+        Time for which the write outcomes of an expelled client are kept, in case it reconnects.
     gone_records : int
-        Outcomes that are kept of all such clients together.
-    memory_bytes : int
-        What rows, texts, queued work and answers may take together; at more the process
-        stops, as one that fails.
-    memory_watermark : float
-        Share of that above which it tells the supers that it is full.
+        Maximum number of write outcomes kept for all expelled clients together.
     replica_reads : int
-        Reads of exactly this replica that may wait for the next cycle.
+        Maximum number of ``read_replica`` requests queued for the next cycle.
     answers_bytes : int
-        Answers that may wait for one client that takes them slowly; no less than one
-        read may answer.
+        Maximum size of the results queued for one slow client. Should be at least the size of the
+        largest result of one read.
     answers_total_bytes : int
-        The same of all clients together.
-    lease_s : float
-        How long after it has asked the leader a process may show rows outside the order; the
-        assembly takes half the time of suspicion.
-    basic_wait_s : float
-        How long a basic read is held that comes before what its session has seen.
+        Maximum size of the results queued for all clients together.
     stage_bytes : int
-        Bytes of chunks that may be here and not ordered yet.
+        Maximum size of the bulk load chunks that have been received but not yet ordered in the log.
     stage_kept_bytes : int
-        Bytes of chunks that are kept, when they are staged, for those who lack them.
+        Maximum size of the staged chunks that are retained for replicas that missed them.
     stage_s : float
-        How long bytes of chunks are kept, ordered or not.
+        Time for which received chunk data is retained, whether ordered or not.
     pins : int
-        Pinned snapshots that are kept at once; of more the newest are refused.
+        Maximum number of pinned snapshots. Further pins are refused.
     pinned_bytes : int
-        What may be in memory for pinned snapshots only: above it new ones are refused.
+        Memory held only by pinned snapshots above which new pins are refused.
     pinned_s : float
-        How long a cycle may work on reads of pinned snapshots if there are no operations.
+        Time a cycle may spend on pinned reads when no other operations are waiting.
     copy_window_bytes : int
-        What may be on its way of one copy that this process receives, or not be taken in yet.
+        Flow control window of one incoming range transfer: the data that may be in flight or not yet
+        applied.
     copy_s : float
-        How long a cycle may work on copies, one step apart: short beside what operations that
-        come meanwhile are to wait.
+        Time a cycle may spend on range transfers, which one step may exceed. Bounds the delay that
+        transfers add to operations.
     copy_bytes : int
-        What of one copy may wait to be executed, while its rows come: above it the change
-        of the keyspace is dropped.
+        Maximum size of the work queued for one incoming range transfer while its rows arrive. Above it,
+        the ring change is dropped.
     copy_patience_s : float
-        How long a copy waits for a session with its sender before the change is dropped. More than it
-        takes to vote out a sender that has failed.
+        Time a range transfer waits for a connection to its sender before the ring change is dropped.
+        Should exceed the time needed to declare the sender failed.
+    memory_bytes : int
+        Memory limit for rows, strings, queued work and results together. A process that exceeds it
+        stops and is treated as failed. Unlimited by default.
+    memory_watermark : float
+        Fraction of ``memory_bytes`` above which the process reports to the supers that it is full.
+    lease_s : float
+        Duration of the lease under which the process serves reads that bypass the log, counted from its
+        request to the leader. A cluster overrides this value with half of ``super_.suspicion_s``.
+    basic_wait_s : float
+        Time a basic read waits for the replica to reach the log position that its session has already
+        seen.
     """
 
     cycle_operations: int = 16_384

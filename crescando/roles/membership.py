@@ -91,7 +91,7 @@ class Following(Generic[C]):
         if not self.is_joined:
             for exception in event.exceptions:
                 if exception.number == 1:
-                    return f"it could not join: {exception.reason}"
+                    return f"could not join the cluster: {exception.reason}"
         return ""
 
     def expel(self, event: ExpelledEvent) -> str:

@@ -1,7 +1,6 @@
-"""How a program that does much with a store, or is a process of a cluster, has Python's interpreter set.
+"""Interpreter settings for busy clients and server processes.
 
-Rules of the file: everything here is the whole program's, so no other module of the library
-calls it on its own: whoever owns the program does.
+They affect the whole program, so the library leaves it to the application to apply them.
 """
 
 from __future__ import annotations
@@ -20,11 +19,11 @@ needs it again and again: at each step of a scan, and between the loop and whoev
 
 
 def tune_interpreter() -> None:
-    """Set the interpreter up for many small operations and several threads: less collecting, sooner turns.
+    """Tune the Python interpreter for many small operations on several threads.
 
-    What is in memory now is passed over by the collector of cycles for good, which runs rarely from
-    now on; a thread that computes gives way to others after half a millisecond instead of five, or as
-    soon as it does already. To be called when a program has started, once; it holds for the whole program.
+    Excludes existing objects from cyclic garbage collection, makes collections less frequent, and
+    lowers the thread switch interval from 5 ms to 0.5 ms unless it is already lower. Call it once,
+    after start-up. The settings apply to the whole program.
 
     >>> import crescando
     >>> crescando.tune_interpreter()

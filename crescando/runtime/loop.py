@@ -153,7 +153,7 @@ class LoopThread:
         try:
             return result.result(timeout_s)
         except TimeoutError:
-            raise DeadlineError(f"the store's loop did not answer within {timeout_s} s") from None
+            raise DeadlineError(f"the store's event loop did not respond within {timeout_s} s") from None
 
     def stop(self, timeout_s: float) -> None:
         """End the loop and join its thread."""

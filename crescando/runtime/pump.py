@@ -146,7 +146,7 @@ class Pump:
 
     def _cut_off(self, channel: Channel, error: RemoteProtocolError) -> None:
         """End the session of a peer whose message makes no sense; this process goes on."""
-        logger.warning("process %s ends its session with %s: %s", self.core.me, channel.peer, error)
+        logger.warning("process %s closed its connection to %s: %s", self.core.me, channel.peer, error)
         channel.close()
 
     def closed(self, channel: Channel) -> None:
@@ -188,7 +188,7 @@ class Pump:
         # The words of an error that is not our own may be a row's values; where it happened never is.
         said = str(error) if isinstance(error, CrescandoError) else ""
         stack = "".join(traceback.format_tb(error.__traceback__))
-        logger.error("process %s stops: %s: %s\n%s", self.core.me, type(error).__name__, said, stack)
+        logger.error("process %s stopped: %s: %s\n%s", self.core.me, type(error).__name__, said, stack)
         self.stop()
         if self._stopped is not None:
             self._stopped(f"{type(error).__name__}: {error}")
@@ -210,7 +210,7 @@ class Pump:
         if output.execute is not None and self._execute is not None:
             self._execute(output.execute)
         if output.stop:
-            logger.warning("process %s stops itself: %s", self.core.me, output.stop)
+            logger.warning("process %s stopped itself: %s", self.core.me, output.stop)
             self.stop()
             if self._stopped is not None:
                 self._stopped(output.stop)

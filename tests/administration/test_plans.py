@@ -130,10 +130,10 @@ REFUSALS: dict[str, tuple[tuple[Any, ...], dict[str, Any], str]] = {
     "another role": (("contract", "router/r1"), {}, "is called router/r1"),
     "an old incarnation": (("contract", ProcessId("storage", "s1", 0)), {}, "is called storage/s1#0"),
     "a position that is taken": (("rebalance", "s2"), {"at": 0}, "ring position 0 is taken by storage/s1#1"),
-    "by one with a position": (("replace", "s1"), {"by": "s2"}, "storage/s2#1 has a ring position already"),
-    "expanded by one with a position": (("expand", "s2"), {}, "storage/s2#1 has a ring position already"),
-    "a position for nobody": (("rebalance",), {"at": 5}, "which process"),
-    "an even ring": (("rebalance",), {}, "no other position"),
+    "by one with a position": (("replace", "s1"), {"by": "s2"}, "storage/s2#1 already has a ring position"),
+    "expanded by one with a position": (("expand", "s2"), {}, "storage/s2#1 already has a ring position"),
+    "a position for nobody": (("rebalance",), {"at": 5}, "requires a process"),
+    "an even ring": (("rebalance",), {}, "would not significantly shrink"),
 }
 
 
@@ -163,12 +163,12 @@ def test_by_force_it_leaves_and_what_is_missing_then_is_warned_of() -> None:
     assert plan.transformation == Contract(S1, force=True)
     assert not plan.refusal
     assert "leaves the ring, by force" in str(plan)
-    assert any("3 of 4 promised copies" in warning for warning in plan.warnings)
+    assert any("3 of 4 configured replicas" in warning for warning in plan.warnings)
     world.begin(plan)
     told = status_of(world.config, position=0, lead_router=None, routers=(), is_alive={}, progress={})
     assert told.replication == 4
     assert [each.key_range for each in told.ranges] == list(told.degraded)
-    assert "fewer copies than promised of 100.0% of the ring" in str(told)
+    assert "under-replicated: 100.0% of the ring" in str(told)
 
 
 def test_who_would_leave_a_range_to_the_failed_stays_unless_it_is_forced() -> None:
@@ -184,7 +184,7 @@ def test_one_that_was_replaced_is_not_replaced_again() -> None:
     world = World()
     world.begin(world.plan("replace", "s2"))
     # It holds its place until the change ends, and is promised no other.
-    assert "when the changes under way have ended" in world.plan("replace", "s2").refusal
+    assert "after the changes in progress complete" in world.plan("replace", "s2").refusal
     world.end()
 
     assert (
@@ -203,7 +203,7 @@ def test_one_that_failed_is_replaced_and_no_newcomer() -> None:
 
     assert not plan.refusal
     assert {copy.sender for copy in plan.copies}.isdisjoint({S3, S6})
-    assert any("has failed and is not replaced" in warning for warning in world.plan("expand").warnings)
+    assert any("has failed and has not been replaced" in warning for warning in world.plan("expand").warnings)
 
 
 def test_what_nobody_holds_any_more_cannot_be_copied() -> None:
@@ -211,7 +211,7 @@ def test_what_nobody_holds_any_more_cannot_be_copied() -> None:
     # The last replica of a range is never declared failed; it only answers no more.
     world.fail(S3)
 
-    assert "no replica lives" in world.plan("contract", S3).refusal
+    assert "no live replica" in world.plan("contract", S3).refusal
 
 
 def test_a_heavy_position_is_warned_of() -> None:
@@ -227,17 +227,17 @@ def test_a_heavy_position_is_warned_of() -> None:
 @pytest.mark.parametrize(
     ("wish", "reason"),
     [
-        (("shrink", "s1"), "'shrink' is no transformation"),
-        (("contract",), "needs to be told which process"),
+        (("shrink", "s1"), "unknown action 'shrink'"),
+        (("contract",), "contract requires a process"),
         (("contract", 7), "must be a process or its name"),
         (("contract", "s1", 5), "contract takes no at"),
         (("expand", None, 5, "s2"), "expand takes no by"),
         (("replace", "s1", None, None, True), "replace takes no force"),
-        (("contract", "s1", None, None, "yes"), "force is True or False"),
-        (("expand", None, "5"), "a whole number"),
-        (("expand", None, True), "a whole number"),
-        (("expand", None, -1), "does not lie in"),
-        (("expand", None, 1 << 64), "does not lie in"),
+        (("contract", "s1", None, None, "yes"), "force must be True or False"),
+        (("expand", None, "5"), "an integer"),
+        (("expand", None, True), "an integer"),
+        (("expand", None, -1), "is outside"),
+        (("expand", None, 1 << 64), "is outside"),
     ],
 )
 def test_what_no_cluster_can_do_is_said_at_once(wish: tuple[Any, ...], reason: str) -> None:
@@ -270,7 +270,7 @@ def test_plans_say_what_they_move_to_the_row(seed: int) -> None:
     assert abs(after[S5] - plan.rows) <= len(plan.copies)
     for delete in plan.deletes:
         assert abs(before[delete.process] - after[delete.process] - delete.rows) <= 2
-    assert "whole" in plan.risk_text or "would take all" in plan.risk_text
+    assert "intact" in plan.risk_text or "would lose all" in plan.risk_text
 
 
 def test_a_search_that_stopped_early_is_said_to() -> None:

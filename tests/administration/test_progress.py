@@ -55,15 +55,15 @@ def test_what_one_waits_for_is_told() -> None:
         progress_of(CHANGE, 0, told(copy(0, 0, 100, blocker="credit"), copy(1, 0, 300))).blocker == "credit"
     )
     progress = progress_of(CHANGE, 0, told(copy(1, 0, 300), silent=frozenset({S4})))
-    assert progress.blocker == "storage/s4#1 does not answer"
+    assert progress.blocker == "storage/s4#1 is not responding"
     assert progress.eta_s is None
-    assert "waits for this: storage/s4#1 does not answer" in str(progress)
+    assert "blocked by: storage/s4#1 is not responding" in str(progress)
 
 
 def test_a_change_whose_copies_have_all_arrived_waits_for_those_before_it() -> None:
     progress = progress_of(CHANGE.readied(0).readied(1), 2, told(), PLANNED)
 
-    assert (progress.state, progress.blocker) == ("queued", "the change before it")
+    assert (progress.state, progress.blocker) == ("queued", "the previous change")
     assert progress.percent < 100
 
 

@@ -76,7 +76,7 @@ def test_a_status_tells_everything_and_reads_well(store: crescando.Store[Cluster
     assert (status.failed, status.unavailable, status.degraded, status.changes) == ((), (), (), ())
     assert not status.stale
     text = str(status)
-    assert "ring of 4, 2 copies of each row" in text
+    assert "ring of 4, replication 2" in text
     assert "on standby: storage/s5#1" in text
     assert "storage/s3#1  serving" in text
 
@@ -94,7 +94,7 @@ def test_a_status_names_who_failed_and_what_lacks_copies() -> None:
         assert len(status.degraded) == 2
         assert not status.unavailable
         assert "storage/s2#1  failed (killed)" in str(status)
-        assert "fewer copies than promised of 66.7% of the ring" in str(status)
+        assert "under-replicated: 66.7% of the ring" in str(status)
 
 
 def test_without_a_majority_a_status_says_that_it_is_old() -> None:
@@ -109,7 +109,7 @@ def test_without_a_majority_a_status_says_that_it_is_old() -> None:
         wait_for(old, "nobody leads", SECONDS)
         status = store.cluster.status(timeout_s=SECONDS)
         assert status.ring == before.ring
-        assert "may be old" in str(status)
+        assert "may be stale" in str(status)
         with pytest.raises((NoQuorumError, DeadlineError)):
             store.cluster.expand().result(SECONDS)
 
@@ -124,7 +124,7 @@ def test_a_plan_changes_nothing_and_tells_the_rows(store: crescando.Store[Cluste
     assert plan.n_bytes > 0
     assert plan.is_complete
     assert not plan.refusal
-    assert f"storage/s1#1 gives up {plan.rows} rows" in str(plan)
+    assert f"storage/s1#1 deletes {plan.rows} rows" in str(plan)
     assert not store.cluster.status().changes
     assert not any(isinstance(each.what, Began) for each in store.cluster.events(timeout_s=0.2))
 
@@ -147,7 +147,7 @@ def test_one_heavy_position_is_warned_of() -> None:
         plan = store.cluster.plan("expand")
 
         (warning,) = plan.warnings
-        assert "alone holds 300 rows, more than 1/10 of all" in warning
+        assert "alone holds 300 rows, more than 1/10 of the total" in warning
 
 
 # What goes wrong.
@@ -157,7 +157,7 @@ WRONG: dict[str, tuple[Callable[[Cluster], Move], str]] = {
     "an unknown process": (lambda cluster: cluster.contract("s17"), "is called s17"),
     "no storage process": (lambda cluster: cluster.replace("router/r1"), "is called router/r1"),
     "a position that is taken": (lambda cluster: cluster.rebalance("s2", at=0), "is taken by storage/s1#1"),
-    "one that serves as a newcomer": (lambda cluster: cluster.expand("s2"), "has a ring position already"),
+    "one that serves as a newcomer": (lambda cluster: cluster.expand("s2"), "already has a ring position"),
     "nobody to replace by": (lambda cluster: cluster.replace("s2"), "start one"),
 }
 
@@ -221,7 +221,7 @@ def test_a_move_that_is_cancelled_leaves_the_layout(
     with pytest.raises(MoveDroppedError, match="changed my mind") as dropped:
         move.result(SECONDS)
     assert dropped.value.applied == "no"
-    with pytest.raises(MoveDroppedError, match="behind a change that was dropped"):
+    with pytest.raises(MoveDroppedError, match="depends on a change that was dropped"):
         behind.result(SECONDS)
     assert patient.cluster.config().ring == ring
     assert (move.progress.state, behind.progress.state) == ("dropped", "dropped")
@@ -238,7 +238,7 @@ def test_whoever_comes_after_a_dead_administrator_finds_the_move_and_may_end_it(
     begun = first.expand(newcomer)
     wait_for(lambda: begun.progress.state == "copying", "the change is under way", SECONDS)
     first.leave(SECONDS)
-    with pytest.raises(ClosedError, match="the change goes on"):
+    with pytest.raises(ClosedError, match="the change is not cancelled"):
         begun.result(SECONDS)
     with pytest.raises(ClosedError):
         first.expand()
@@ -310,7 +310,7 @@ def test_who_holds_a_position_or_has_a_part_is_not_removed(patient: crescando.St
     patient.cluster.expand(newcomer, at=9)
     wait_for(lambda: len(patient.cluster.status().changes) == 3, "they are queued", SECONDS)
 
-    with pytest.raises(RefusedError, match="has a part in a change"):
+    with pytest.raises(RefusedError, match="takes part in a keyspace change"):
         patient.cluster.remove(newcomer)
     assert newcomer in patient.cluster.config().storages
 

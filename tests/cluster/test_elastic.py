@@ -260,7 +260,7 @@ def test_by_force_fewer_copies_are_kept_than_promised_and_expansions_bring_them_
             assert [place.process.node for place in status.ring] == ["s1"]
             assert status.replication == 3
             assert len(status.degraded) == len(status.ranges)
-            with pytest.raises(SpecError, match="nobody else holds anything"):
+            with pytest.raises(SpecError, match="no other process holds data"):
                 cluster.contract("s1", force=True).result(SECONDS)
             for _ in range(2):
                 cluster.expand().result(SECONDS)

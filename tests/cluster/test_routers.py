@@ -137,7 +137,7 @@ def test_the_last_router_cannot_be_removed() -> None:
 
 
 def test_what_is_no_router_cannot_be_removed(store: crescando.Store) -> None:
-    with pytest.raises(SpecError, match="no router"):
+    with pytest.raises(SpecError, match="not a router"):
         store.cluster.remove_router("storage/s1")
     with pytest.raises(SpecError, match="no process"):
         store.cluster.remove_router("router/r9")

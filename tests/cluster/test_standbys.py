@@ -42,7 +42,7 @@ def test_a_storage_process_that_starts_later_stands_by() -> None:
 def test_a_node_comes_back_as_a_new_incarnation_when_its_process_has_ended() -> None:
     with with_counters(storages=2, replication=2, supers=3) as store:
         cluster = store.cluster
-        with pytest.raises(SpecError, match=r"storage/s1#1 runs; end it first"):
+        with pytest.raises(SpecError, match=r"storage/s1#1 is still running; stop it first"):
             cluster.start_storage("s1")
 
         cluster.kill("storage/s1")

@@ -120,10 +120,10 @@ def test_a_configuration_that_is_none_is_refused() -> None:
 
 def test_one_whose_join_is_refused_stops_and_says_why() -> None:
     joiner = Joiner()
-    refusal = NotStable(1, "refused", "storage/s7#1 has been a member; it must join as a new incarnation")
+    refusal = NotStable(1, "refused", "storage/s7#1 was a member before; it must join as a new incarnation")
     joiner.multicast.events.append(StableEvent(1, (refusal,)))
 
-    assert joiner.core.flush(0.0).stop == f"it could not join: {refusal.reason}"
+    assert joiner.core.flush(0.0).stop == f"could not join the cluster: {refusal.reason}"
 
 
 def test_what_is_refused_of_a_member_does_not_stop_it() -> None:

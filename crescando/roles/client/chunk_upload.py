@@ -313,10 +313,11 @@ class Beside:
         )
 
     def _overdue(self, step: _Open) -> Exception:
-        silent = ", ".join(map(str, sorted(step.due_s))) or "no router that leads"
-        what = "have the rows" if isinstance(step.request.load, StagedChunk) else "have all of the load"
+        silent = ", ".join(map(str, sorted(step.due_s))) or "the lead router"
+        what = "the rows" if isinstance(step.request.load, StagedChunk) else "the complete load"
         return RefusedError(
-            f"not ordered, since for {self.limits.beside_s:g} s {silent} did not say to {what}; try again"
+            f"the request was not submitted because {silent} did not acknowledge {what} within "
+            f"{self.limits.beside_s:g} s; try again"
         )
 
     def _next_s(self) -> float | None:

@@ -217,7 +217,7 @@ class Client:
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
         self._direct.end_session(peer, now_s)
         self._reconnects.lost(peer, now_s + self.limits.inquire_s)
-        self._completions += self._replicas.end(peer, "went away before it answered")
+        self._completions += self._replicas.end(peer, "disconnected before responding")
         if peer.role != "storage":
             self.supers.discard(peer)
             self._watch.on_disconnected(peer)
@@ -481,14 +481,14 @@ class Client:
             self._fail_unstable(self._closed, self.multicast.next_number)
         for number in list(self._operations):
             if number > event.learned and not self._operations[number].is_stable:
-                self._fail(self._operations[number], RefusedError(f"void: {self._closed}"))
-        void = RefusedError(f"void: {self._closed}")
+                self._fail(self._operations[number], RefusedError(f"not executed: {self._closed}"))
+        void = RefusedError(f"not executed: {self._closed}")
         self._completions += self._configurations.end(void, lambda number: number > event.learned)
         self._fail_unsent(ClosedError(self._closed))
 
     def _fail_unstable(self, reason: str, below: int) -> None:
         """End what nobody tells this client of, of the numbers below one: it may take effect or not."""
-        error = OperationError(f"{reason}; nobody knows any more whether the operation took effect")
+        error = OperationError(f"{reason}; it is unknown whether the operation took effect")
         old = itertools.takewhile(lambda number: number < below, list(self._operations))
         for operation in [self._operations[number] for number in old]:
             if not operation.is_stable:
@@ -514,12 +514,12 @@ class Client:
         if not self._contact.silent:
             return
         for peer in self._contact.silent:
-            self._completions += self._replicas.end(peer, "keeps silent")
-        reason = f"nothing has been heard of {', '.join(map(str, sorted(self._contact.silent)))} for long"
+            self._completions += self._replicas.end(peer, "is not responding")
+        reason = f"timed out waiting for {', '.join(map(str, sorted(self._contact.silent)))}"
         self._fail_unstable(reason, self._contact.hopeless)
         if self._requests and self._contact.hopeless >= self.multicast.next_number:
             # As long ago the last one was sent: what is open is all that may be, and does not end.
-            error = RefusedError(f"not sent, since too much is not confirmed: {reason}")
+            error = RefusedError(f"not sent because too many operations are unconfirmed: {reason}")
             self._end_unsent(self._requests.clear(), error)
 
     def _fail_unsent(self, error: Exception) -> None:
@@ -547,11 +547,14 @@ class Client:
         attempt = self._resubmissions.get(operation.token, 0) + 1
         obstacle = self._closed
         if self._requests.last_write > operation.number:
-            obstacle = "the session has written since"
+            obstacle = "the session has since submitted a write"
         elif attempt > self.limits.resubmissions:
-            obstacle = f"so did those of {attempt - 1} more attempts"
+            obstacle = f"{attempt - 1} further attempts also failed"
         if obstacle:
-            self._fail(operation, ReadLostError(f"the read's owner failed, and {obstacle}; retry it"))
+            self._fail(
+                operation,
+                ReadLostError(f"the replica serving the read failed, and {obstacle}; retry the read"),
+            )
             return
         self._resubmissions[operation.token] = attempt
         del self._operations[operation.number]

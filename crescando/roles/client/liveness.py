@@ -132,12 +132,12 @@ class QuorumWatch:
     def error(self, applied: Literal["no", "unknown"]) -> NoQuorumError:
         """Give the error that says so, for an operation that had this effect."""
         if any(self._says_there.values()):
-            reason = f"no router that may know a leader has said anything for {self.silence_s:g} s"
+            reason = f"no router that may know the leader has responded for {self.silence_s:g} s"
         elif self._says_there:
             routers = ", ".join(map(str, sorted(self._says_there)))
-            reason = f"no router that is reached knows a leader with a majority of the routers ({routers})"
+            reason = f"no reachable router knows a leader backed by a majority of the routers ({routers})"
         else:
-            reason = f"no router has been reached for {self.patience_s:g} s"
+            reason = f"no router has been reachable for {self.patience_s:g} s"
         return NoQuorumError(reason, applied)
 
 

@@ -294,16 +294,16 @@ class Inquiries:
             return ""
         self._is_in_vain = True
         if inquiry.asks_all and inquiry.is_over:
-            return "no owner has a record of it"
+            return "no replica has a record of it"
         if inquiry.is_heard:
             operation.alone_s = 0.0
             operation.waited_s += inquiry.waited_s[operation.number]
             if operation.is_read:
-                return "no owner that answers holds it"
+                return "no responding replica holds it"
         else:
             operation.alone_s += inquiry.waited_s[operation.number]
         if operation.waited_s >= self.limits.give_up_s:
-            return f"an owner that may know could not be reached for {self.limits.give_up_s:g} s"
+            return f"a replica that may have the outcome could not be reached for {self.limits.give_up_s:g} s"
         if operation.alone_s >= self.limits.alone_s:
-            return f"no owner could be reached for {self.limits.alone_s:g} s"
+            return f"no replica could be reached for {self.limits.alone_s:g} s"
         return ""

@@ -438,7 +438,7 @@ class Storage:
 
     def _on_explain(self, peer: ProcessId, message: Explain) -> None:
         """Let the next cycle tell what the engine would do."""
-        fault = "too many questions wait; ask again later"
+        fault = "too many explain requests are queued; retry later"
         if len(self._questions) < self.limits.replica_reads:
             fault = "the operation is malformed"
             known = self.arrivals.shapes.of(message.shape)
@@ -480,7 +480,7 @@ class Storage:
         if len(self._replica_reads) < self.limits.replica_reads:
             self._replica_reads.append((peer, read))
             return
-        text = f"{self.me} has {len(self._replica_reads)} reads of this replica waiting; ask again later"
+        text = f"{self.me} has {len(self._replica_reads)} replica reads queued; retry later"
         failed = Failed(-read.request, self.executed, (read.key_range,), "read", (), text)
         self._out.send.append((peer, Results(self.me, peer, self.executed, failed=(failed,))))
 

@@ -110,7 +110,7 @@ SCOPES_KEPT_MAX = 4096
 SPARED_MAX = 4096
 """Questions about exactly this replica that are remembered; far more than may be open."""
 
-NO_LEASE = "it holds no lease: no leader that a majority backs has answered it lately"
+NO_LEASE = "it holds no lease: no leader backed by a majority has responded recently"
 """Why nothing outside the order is shown (INV-11)."""
 
 
@@ -223,11 +223,11 @@ class Serving:
         """Give what time may bring still, empty if nothing; and which of the scopes are owned here."""
         is_owned = [self._owns(scope, config) for scope in held.ask.reads.scopes]
         if delivered < held.floor:
-            return f"it has been told of nothing above {delivered} yet", is_owned
+            return f"it has not received the log beyond position {delivered} yet", is_owned
         if not config.is_member(held.client):
-            return f"it has not heard of {held.client}", is_owned
+            return f"it does not know {held.client} yet", is_owned
         if delivered < held.ask.laid and not all(is_owned):
-            return f"it does not know the configuration of position {held.ask.laid} yet", is_owned
+            return f"it has not received the configuration at position {held.ask.laid} yet", is_owned
         return "", is_owned
 
     def _run(
@@ -244,7 +244,7 @@ class Serving:
         is_here = np.array(is_owned, np.bool_)[reads.scope]
         if not is_here.all():
             numbers = tuple(reads.number[~is_here].tolist())
-            reason = f"{self.me} does not own what it was asked for at position {delivered}"
+            reason = f"{self.me} does not own the requested range at position {delivered}"
             refused = BasicRefused(numbers, reason, position=delivered, layout=config.encode())
             refusals.append((held.client, refused))
             reads = reads.keep(is_here)

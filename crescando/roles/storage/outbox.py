@@ -68,13 +68,15 @@ class Outbox:
         to_send = [head] if head.written or head.failed else []
         ended = _ended(head)
         if self._bytes and self._bytes + piece.n_bytes > self._bytes_max:
-            to_send.append(_refused(piece, f"of more than {self._bytes_max >> 20} MiB wait for this client"))
+            to_send.append(
+                _refused(piece, f"of more than {self._bytes_max >> 20} MiB are queued for this client")
+            )
             return to_send, ended + _ended(to_send[-1])
         if self._n_open < PIECES_OPEN_MAX:
             self._n_open += 1
             return [*to_send, piece], ended + _ended(piece)
         if piece.n_bytes > room:
-            to_send.append(_refused(piece, "wait for too many clients, this one among them"))
+            to_send.append(_refused(piece, "are queued for too many clients, including this one"))
             return to_send, ended + _ended(to_send[-1])
         self._waiting.append(piece)
         self._bytes += piece.n_bytes
@@ -105,8 +107,8 @@ class Outbox:
 def _refused(results: Results, why: str) -> Results:
     """Give the failures of the reads whose pieces have no room."""
     text = (
-        f"answers {why}; they are taken too slowly: take the results of reads before you send more, "
-        "or ask for less"
+        f"results {why} and are consumed too slowly; fetch pending results before sending more reads, or "
+        "request less data"
     )
     answers: list[Rows | Partials] = [*results.rows, *results.partials]
     failed = [

@@ -23,23 +23,23 @@ from crescando.types import KeyRange, ProcessId
 
 @dataclass(frozen=True, slots=True)
 class BalancingPolicy:
-    """Whether and when processes are moved on the ring to even out what they hold.
+    """Automatic rebalancing, which moves processes on the ring to even out their data.
 
     Parameters
     ----------
     is_on : bool
-        Otherwise only an administrator moves processes.
+        Whether automatic rebalancing is enabled. An administrator can rebalance in either case.
     every_s : float
-        How long to wait between two weighings.
+        Interval between checks of the data distribution, in seconds.
     gain : float
-        The share by which a move must lighten the heaviest process.
+        Minimum fraction, between 0 and 1, by which a move must shrink the largest process.
     rows_min : int
-        With fewer rows than so many on its heaviest process the ring is left as it is.
+        Minimum number of rows on the largest process. Below it, the ring is not rebalanced.
 
     Raises
     ------
     SpecError
-        If it cannot be: the text names the setting and the mend.
+        If a setting is invalid.
     """
 
     is_on: bool = False
@@ -49,7 +49,7 @@ class BalancingPolicy:
 
     def __post_init__(self) -> None:
         if not 0 < self.gain < 1:
-            raise SpecError(f"balancing.gain is a share between 0 and 1, not {self.gain!r}")
+            raise SpecError(f"balancing.gain must be a fraction between 0 and 1, not {self.gain!r}")
         if not self.every_s > 0:
             raise SpecError(f"balancing.every_s must be greater than 0, not {self.every_s!r}")
         if not self.rows_min >= 0:

@@ -39,18 +39,20 @@ from crescando.types import ProcessId
 
 @dataclass(frozen=True, slots=True)
 class SuperTiming:
-    """Times of one super.
+    """Failure detection timing of one super. Times are in seconds.
 
     Parameters
     ----------
     suspicion_s : float
-        Silence after which a process is suspected.
+        Time without a response after which a process is suspected of having failed. Must be at least
+        twice ``ping_s``.
     ping_s : float
-        Spacing of pings.
+        Interval between pings to each process.
     refusals : int
-        Refused sessions in a row that count as silence, of a process that has been heard.
+        Number of consecutive refused connections after which a process that has responded before is
+        suspected, without waiting for ``suspicion_s``.
     probe_s : float
-        Spacing of attempts to reach a process that has refused a session.
+        Interval between attempts to reach a process that has refused a connection.
     """
 
     suspicion_s: float = 3.0

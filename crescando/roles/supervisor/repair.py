@@ -35,23 +35,23 @@ RETRY_S_MAX = 60.0
 
 @dataclass(frozen=True, slots=True)
 class HealingPolicy:
-    """What becomes of a position on the ring whose process has failed.
+    """How the ring is repaired after a storage process fails. Times are in seconds.
 
     Parameters
     ----------
     action : str
-        ``replace``: a standby takes it, as soon as there is one. ``shrink``: if there is none
-        for `shrink_after_s`, it is given up, unless fewer processes than replicas would be
-        left. ``wait``: nothing, until an administrator does something.
+        ``replace`` assigns the ring position to a standby as soon as one is available. ``shrink`` does
+        the same, but removes the position if no standby appears within ``shrink_after_s``, unless that
+        would leave fewer processes than replicas. ``wait`` leaves the repair to an administrator.
     delay_s : float
-        How much longer each super waits than the one before it in name.
+        Delay between the repair attempts of successive supers, in name order.
     shrink_after_s : float
-        How long a position stays open for a standby to come.
+        Time that the ``shrink`` action waits for a standby.
 
     Raises
     ------
     SpecError
-        If it cannot be: the text names the setting and the mend.
+        If a setting is invalid.
     """
 
     action: str = "replace"

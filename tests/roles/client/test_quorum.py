@@ -39,7 +39,7 @@ def test_a_router_that_hangs_is_not_hoped_for_without_end() -> None:
     assert not look_until(watch, 0.0, 9.9)
     assert look_until(watch, 9.9, 10.1)
 
-    assert "has said anything for 10 s" in str(watch.error("no"))
+    assert "has responded for 10 s" in str(watch.error("no"))
     watch.hear(ROUTER)
     assert not watch.look(10.2)
 

@@ -188,7 +188,7 @@ def test_a_read_that_waits_in_vain_is_refused_and_another_replica_may_know_more(
     assert refused.numbers == (1,)
     assert refused.is_busy
     assert not refused.layout
-    assert "told of nothing above -1" in refused.reason
+    assert "not received the log beyond position -1" in refused.reason
     assert not desk.run()
 
 

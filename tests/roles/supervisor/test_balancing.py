@@ -112,8 +112,8 @@ def test_what_is_no_answer_to_the_question_is_ignored() -> None:
 @pytest.mark.parametrize(
     ("wrong", "text"),
     [
-        ({"gain": 0}, "balancing.gain is a share between 0 and 1, not 0"),
-        ({"gain": 1.0}, "balancing.gain is a share between 0 and 1"),
+        ({"gain": 0}, "balancing.gain must be a fraction between 0 and 1, not 0"),
+        ({"gain": 1.0}, "balancing.gain must be a fraction between 0 and 1"),
         ({"every_s": 0}, "balancing.every_s must be greater than 0"),
         ({"rows_min": -1}, "balancing.rows_min must be at least 0"),
     ],

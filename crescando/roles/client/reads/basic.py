@@ -43,10 +43,10 @@ from crescando.routing.ecast.messages import ReadRefused
 from crescando.scopes import subtract
 from crescando.types import ProcessId
 
-WORN_OUT = "the read was asked again and again, and nobody could answer it; retry it"
+WORN_OUT = "no replica could serve the read after repeated attempts; retry the read"
 """Why no attempt at a read is made any more."""
 
-_NOBODY = Refusal("no owner of some range can be reached")
+_NOBODY = Refusal("a key range has no reachable replica")
 _REFUSALS = {AWAY: _NOBODY}
 
 

@@ -20,7 +20,7 @@ ANSWERS = get_args(Answer)
 
 def no_session(token: int, process: ProcessId) -> Completion:
     """Tell that a process cannot be asked."""
-    return Completion(token, error=CrescandoError(f"no session with {process}; it may have failed"))
+    return Completion(token, error=CrescandoError(f"no connection to {process}; it may have failed"))
 
 
 class ReplicaReads:

@@ -134,7 +134,7 @@ class Incoming:
             If one is missing before it.
         """
         if self._head is None or parcel.number > self._next:
-            raise ValueError(f"parcel {parcel.number} came instead of {self._next}")
+            raise ValueError(f"received chunk {parcel.number}, expected chunk {self._next}")
         if parcel.number < self._next:
             return None
         self._next += 1
@@ -200,7 +200,7 @@ class Incoming:
         if reason:
             self.is_over = True
             return DropChange(
-                self.copy.change, f"{self.receiver} gives the copy of {self.sender} up: {reason}"
+                self.copy.change, f"{self.receiver} aborted the transfer from {self.sender}: {reason}"
             )
         return None
 
@@ -208,16 +208,18 @@ class Incoming:
         if is_full and self.has_begun and self.missing:
             # Else it would go on until it has to stop, and take along what it serves.
             return (
-                f"{self.receiver} holds more than its memory's watermark allows; give it less, or more memory"
+                f"{self.receiver} is above its memory watermark; move less data to it, or raise "
+                "storage.memory_bytes"
             )
         waiting = self._held_bytes + (0 if self._state is None else self._state.log_bytes)
         if waiting > self._limits.copy_bytes:
             return (
-                f"{waiting:,} bytes of it wait to be executed, and {self._limits.copy_bytes:,} may; "
-                "move less at once, or write less meanwhile"
+                f"{waiting:,} bytes are waiting to be executed, above the limit of "
+                f"{self._limits.copy_bytes:,} (storage.copy_bytes); move less data at once, or reduce "
+                "writes during the move"
             )
         if self._gives_up_at_s is not None and now_s >= self._gives_up_at_s:
-            return f"it has had no session with its sender for {self._limits.copy_patience_s:g} s"
+            return f"no connection to the sender for {self._limits.copy_patience_s:g} s"
         return ""
 
     @property
@@ -258,17 +260,17 @@ class Incoming:
     def _stage(self) -> tuple[str, str]:
         """How far it is, and what it waits for."""
         if self._state is not None and self._state.is_held:
-            return "ready", "" if self.is_over else "the other copies of its change"
+            return "ready", "" if self.is_over else "the other transfers of this change"
         if not self.has_begun:
-            return "queued", f"{self.sender} is still to receive the range by an earlier change"
+            return "queued", f"{self.sender} has not yet received the range from an earlier change"
         if not self.missing:
-            return "queued", "an earlier change brings the range"
+            return "queued", "an earlier change is transferring the range"
         if self.is_whole:
             return "catching up", ""
         if self._lonely_since_s is not None:
-            return "connecting", f"there is no session with {self.sender}"
+            return "connecting", f"no connection to {self.sender}"
         if self._head is None:
-            return "connecting", f"{self.sender} has not come to this place in the order"
+            return "connecting", f"{self.sender} has not reached this log position"
         if self._held_bytes >= self._limits.copy_window_bytes:
-            return "copying", "what has arrived is not taken in yet"
+            return "copying", "received data has not been applied yet"
         return "copying", ""

@@ -92,7 +92,7 @@ class Outgoing:
         if self._next is None:
             self._next = fetch.next
         elif fetch.next > self._next:
-            raise ValueError(f"{fetch.next} parcels are said to have arrived of {self._next}")
+            raise ValueError(f"the receiver acknowledged {fetch.next} chunks, but {self._next} were sent")
         while self._on_way and self._on_way[0][0] < fetch.next:
             self._on_way_bytes -= self._on_way.popleft()[1]
         self._credit = fetch.credit
@@ -171,11 +171,11 @@ class Outgoing:
     def _stage(self) -> tuple[str, str]:
         """How far it is, and what it waits for."""
         if not self.has_begun:
-            return "queued", "this process is still to receive the range by an earlier change"
+            return "queued", "this process has not yet received the range from an earlier change"
         if self._image is None:
-            return "connecting", "what was ordered before is not executed yet"
+            return "connecting", "earlier operations have not been executed yet"
         if self._next is None:
-            return "connecting", f"{self.receiver} has not asked in this session"
+            return "connecting", f"{self.receiver} has not requested data on this connection"
         if self._next < len(self._outcomes) + self._image.n_pieces and self._on_way_bytes >= self._credit:
-            return "sending", f"{self.receiver} takes no more at the moment"
+            return "sending", f"{self.receiver} is applying backpressure"
         return "sending", ""

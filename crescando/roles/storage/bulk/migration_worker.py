@@ -336,7 +336,9 @@ class Areas:
         held = step.wanted if step.is_first else merged(common(step.wanted, self._held))
         if not covers(held, step.owned):
             lacking = subtract(step.owned, held)
-            raise InvariantError(f"ring ranges {lacking} are owned from here on and were never copied")
+            raise InvariantError(
+                f"this process now owns key ranges {lacking}, which were never transferred to it"
+            )
         self._held = held
         engine.set_arcs(cut(held, step.borders))
         self._note(_Logged(step))

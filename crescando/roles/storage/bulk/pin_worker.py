@@ -112,8 +112,8 @@ class PinnedImages:
         held = engine.statistics()["pinned_bytes"] if self._pins else 0
         if held > step.bytes_max:
             text = (
-                f"it keeps {held:,} bytes for pinned snapshots already, and may keep {step.bytes_max:,}; "
-                "close those that nobody reads any more"
+                f"pinned snapshots already use {held:,} bytes, and the limit is {step.bytes_max:,} "
+                "(storage.pinned_bytes); close unused snapshots"
             )
             self._taken.append((step.pin, PinFault("over", text)))
             return
@@ -169,7 +169,7 @@ class PinnedImages:
         try:
             read = self._read(key, job)
         except KeyError:
-            return PinFault("over", "it was let go of")
+            return PinFault("over", "it was released")
         except StatementError as fault:
             return PinFault("invalid", str(fault))
         is_first = True

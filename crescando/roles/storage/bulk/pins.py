@@ -140,7 +140,11 @@ class Pins:
         if not isinstance(body, Pin) or pin in self._ended:
             return
         if len(self._pins) >= self._limits.pins:
-            self._note_end(pin, f"it keeps {len(self._pins)} pinned snapshots already; close some of them")
+            self._note_end(
+                pin,
+                f"the limit of {len(self._pins)} pinned snapshots is reached (storage.pins); close unused "
+                "snapshots",
+            )
             return
         self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s)
         owned = config.owned_arcs(self.me)
@@ -160,14 +164,16 @@ class Pins:
             if len(known.waiting) < WAITING_MAX:
                 known.waiting.append((peer, message.request, question))
             else:
-                self._answer(peer, message.request, PinFault("busy", f"{self.me} has yet to take the pin"))
+                self._answer(
+                    peer, message.request, PinFault("busy", f"{self.me} has not created the pin yet")
+                )
             return
         if known is None or known.holding is None or isinstance(question, Release):
             self._answer(peer, message.request, self._fault(pin))
             return
         match question:
             case Renew() if not 0 < question.lease_s <= LEASE_S_MAX:
-                told = f"a lease lasts more than 0 and at most {LEASE_S_MAX:.0f} s"
+                told = f"the lease must be greater than 0 and at most {LEASE_S_MAX:.0f} s"
                 self._answer(peer, message.request, PinFault("invalid", told))
             case Renew():
                 if now_s + question.lease_s > known.until_s:
@@ -181,17 +187,19 @@ class Pins:
     def _fetch(self, peer: ProcessId, request: int, fetch: Fetch, holding: Holding) -> None:
         """Let the thread find and give rows, if this process had them all."""
         if not covers(merged(holding.arcs), (fetch.key_range,)):
-            fault = PinFault("unknown", f"{self.me} did not own {fetch.key_range} at {holding.position}")
+            fault = PinFault(
+                "unknown", f"{self.me} did not own {fetch.key_range} at position {holding.position}"
+            )
             self._answer(peer, request, fault)
             return
         n_open = self._n_open.get(peer, 0)
         if n_open >= FETCHES_OF_ONE_MAX or sum(self._n_open.values()) >= FETCHES_MAX:
-            self._answer(peer, request, PinFault("busy", f"{self.me} has too many reads of pins waiting"))
+            self._answer(peer, request, PinFault("busy", f"{self.me} has too many pinned reads queued"))
             return
         known = self._shape_of(fetch.shape)
         try:
             if known is None or not 0 <= fetch.strip <= fetch.n_strips <= STRIPS_MAX or fetch.offset < 0:
-                raise ValueError("no honest client sends this")
+                raise ValueError("the pinned read request is invalid")
             parameters = decode_parameters(known.shape, fetch.parameters)
         except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
             self._answer(peer, request, PinFault("invalid", "the read is malformed"))
@@ -221,7 +229,10 @@ class Pins:
         ended = self._ended.get(pin)
         if ended is not None:
             return PinFault("over", f"{self.me}: {ended}")
-        return PinFault("unknown", f"{self.me} does not know it: it began later, or has begun anew")
+        return PinFault(
+            "unknown",
+            f"{self.me} does not have the pin: the process started or restarted after it was created",
+        )
 
     # The end of a pin.
 
@@ -244,14 +255,14 @@ class Pins:
     def _expire(self, now_s: float) -> None:
         """End the pins whose lease is over."""
         for pin in [pin for pin, known in self._pins.items() if now_s >= known.until_s]:
-            self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s is over")
+            self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s expired")
 
     def relieve(self, *, all_of_them: bool = False) -> bool:
         """End the oldest pin since its memory is needed, if pins keep any; says whether there was one."""
         if not self._pins or not self._keeps_bytes:
             return False
         for pin in list(self._pins) if all_of_them else [next(iter(self._pins))]:
-            self._end(pin, "its memory was needed")
+            self._end(pin, "it was released to free memory")
         return True
 
     # The engine's thread.

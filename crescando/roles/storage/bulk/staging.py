@@ -270,7 +270,7 @@ class Staging:
             self._kept.move_to_end(digest)
             return ""
         if not self._make_room(digest, len(payload)):
-            return f"{self.me}: {self._unordered_bytes:,} bytes wait for their order"
+            return f"{self.me}: {self._unordered_bytes:,} bytes of chunks are waiting to be ordered"
         self._keep(digest, payload, is_ordered=False)
         return ""
 
@@ -484,7 +484,7 @@ class Staging:
         ]
         n_lost = sum(each.is_lost for each in lacking)
         if n_lost:
-            lost = f"nobody who can be asked has the rows of {n_lost} chunks of load {load.id}"
+            lost = f"no reachable process has the rows of {n_lost} chunks of load {load.id}"
             return StagedTold(question.request, len(lacking), lost)
         if lacking or not load.is_closed:
             return StagedTold(question.request, len(lacking)) if lacking else None
@@ -531,7 +531,7 @@ def step_of(
     try:
         columns = decode_parameters(_ROWS, payload)
     except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
-        return Failed(number, at, scope, "invalid", (), "the chunk's bytes are malformed")
+        return Failed(number, at, scope, "invalid", (), "the chunk data is malformed")
     work = Stage(str(chunk.load), chunk.partition, chunk.attempt, chunk.chunk, columns)
     return LoadStep(at, sender, number, scope, work)
 

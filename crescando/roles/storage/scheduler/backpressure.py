@@ -91,6 +91,6 @@ class Memory:
         if n_bytes <= self._bytes_max:
             return ""
         return (
-            f"memory is exhausted: it holds {n_bytes:,} bytes and may hold {self._bytes_max:,}; "
-            "start a process with more memory in its place, or spread the rows over more processes"
+            f"memory is exhausted: {n_bytes:,} bytes are in use, and the limit is {self._bytes_max:,}; "
+            "replace the process with one that has more memory, or spread the rows over more processes"
         )

@@ -227,7 +227,7 @@ def test_a_receiver_that_would_keep_too_much_gives_up_and_says_why() -> None:
 
     said = [decode_message(batch.payload_of(0)) for batch in host.multicast.submitted]
     (drop,) = [body for body in said if isinstance(body, DropChange)]
-    assert "wait to be executed, and 20,000 may" in drop.reason
+    assert "waiting to be executed, above the limit of 20,000" in drop.reason
     world.settle()
     world.check()
 
@@ -240,7 +240,7 @@ def test_a_receiver_whose_memory_is_nearly_full_gives_up_before_it_must_stop() -
 
     said = [decode_message(b.payload_of(0)) for b in world.hosts[S[4]].multicast.submitted]
     assert [type(body) for body in said] == [DropChange]
-    assert "memory's watermark" in said[0].reason
+    assert "memory watermark" in said[0].reason
     # Those that are as full and only send go on.
     assert not any(host.multicast.submitted for host in world.alive() if host.me != S[4])
     world.check()
@@ -267,7 +267,7 @@ def test_a_receiver_without_a_session_gives_up_after_a_while() -> None:
     (batch,) = receiver.multicast.submitted
     drop = decode_message(batch.payload_of(0))
     assert isinstance(drop, DropChange)
-    assert "no session with its sender for 30 s" in drop.reason
+    assert "no connection to the sender for 30 s" in drop.reason
     # It waits for nothing any more but the order.
     assert receiver.core.copies.wake_at_s is None or receiver.core.copies.wake_at_s > world.now_s
     world.settle()

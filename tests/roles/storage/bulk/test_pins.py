@@ -126,7 +126,7 @@ def test_a_lease_is_counted_here_and_ends_here() -> None:
     desk.now_s = 10.0
     over = desk.fetch(pin)
     assert isinstance(over, PinFault)
-    assert (over.kind, "its lease of 10 s is over" in over.text) == ("over", True)
+    assert (over.kind, "its lease of 10 s expired" in over.text) == ("over", True)
     desk.run()
     assert desk.engine.statistics()["pinned_bytes"] == 0
     assert len(desk.core.pins) == 0
@@ -208,7 +208,7 @@ def test_more_pins_than_may_be_kept_are_refused_and_say_why() -> None:
     desk.run()
     told = desk.ask(Hold(refused))
     assert isinstance(told, PinFault)
-    assert (told.kind, "close some of them" in told.text) == ("over", True)
+    assert (told.kind, "close unused snapshots" in told.text) == ("over", True)
     assert all(isinstance(desk.ask(Hold(pin)), Kept) for pin in kept)
 
 
@@ -224,7 +224,7 @@ def test_pins_that_keep_too_much_let_no_new_one_in() -> None:
     assert isinstance(desk.ask(Hold(second)), Kept), "nothing was kept from being freed by then"
     told = desk.ask(Hold(third))
     assert isinstance(told, PinFault)
-    assert "and may keep 1" in told.text
+    assert "and the limit is 1" in told.text
 
 
 def test_at_the_watermark_the_oldest_pins_go_and_not_the_process() -> None:
@@ -243,7 +243,7 @@ def test_at_the_watermark_the_oldest_pins_go_and_not_the_process() -> None:
         desk.run()
     told = desk.ask(Hold(old))
     assert isinstance(told, PinFault)
-    assert "its memory was needed" in told.text
+    assert "released to free memory" in told.text
     assert isinstance(desk.ask(Hold(young)), Kept), "it keeps nothing, and goes"
     assert not desk.core.stopped
 

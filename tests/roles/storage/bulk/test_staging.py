@@ -131,7 +131,7 @@ def test_there_is_a_budget_for_bytes_that_nobody_has_ordered_and_they_expire() -
     host.say(WORKER, Bring(load_digest(second), second))
     refused = host.turn()[1][1]
     assert refused.digest == load_digest(second)
-    assert "wait for their order" in refused.refusal
+    assert "waiting to be ordered" in refused.refusal
 
     host.now_s = 61.0
     host.turn()
@@ -190,7 +190,7 @@ def test_a_driver_is_told_what_is_lacking_and_what_is_lost() -> None:
         assert bool(told.lost) == (n_asked == VAIN_MAX)
         host.now_s += AGAIN_S
         host.turn()
-    assert "nobody who can be asked has the rows of 1 chunks" in told.lost
+    assert "no reachable process has the rows of 1 chunks" in told.lost
     # Somebody may come back who has them.
     host.now_s += FETCH_S
     assert any(isinstance(message, Lack) for _, message in host.turn())
