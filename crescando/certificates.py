@@ -1,19 +1,15 @@
-"""A cluster's own certificate authority: one folder, one file per node.
+"""The cluster's certificate authority (CA): one directory, one file per node.
 
-Keys are on the curve P-256. The authority's key stays where the folder is; a
-node needs its own file and nothing else: key, certificate, and the authority it
-trusts. A certificate names processes as ``crescando://<cluster>/<role>/<node>``
-and lives shortly: a running process takes up a new file by itself.
+Keys use the P-256 curve. The CA key never leaves the directory. A node needs only its own file, which
+contains its key, its certificate and the trusted CA. Certificates identify processes as
+``crescando://<cluster>/<role>/<node>``. They are short-lived, and running processes reload them.
 
-An authority is changed in three steps, since a node must trust the new one
-before it meets the first certificate of it: nodes' files that trust both, then
-such that the new one has signed, then such that trust the new one only. Which
-step is being taken is written down before anything changes, and each part of a
-step can be done again: whoever opens the folder after an interruption mends what
-is needed to issue certificates, and the step is finished before the next begins.
+Replacing the CA takes three steps, because every node must trust the new CA before it sees a
+certificate signed by it: trust both, sign with the new one, then trust only the new one. Each step is
+recorded before it starts and is idempotent. After an interruption, opening the directory restores the
+ability to issue certificates, and the next rotation completes the interrupted step.
 
-Rules of the file: a file appears whole, readable by its owner only, or not at
-all; what is not a file of ours is not overwritten.
+Files are written atomically and are readable only by their owner.
 """
 
 from __future__ import annotations
@@ -65,20 +61,22 @@ RENEWAL_PART = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """What is known of one node's file.
+    """The result of checking one certificate file.
 
     Attributes
     ----------
     path : Path
+        The file that was checked.
     names : tuple of str
-        ``role/node`` of every process it is for.
+        The ``role/node`` names in the certificate.
     begins, expires : datetime or None
-        In UTC.
+        Validity period, in UTC.
     serial : str
+        Serial number, in hexadecimal.
     fault : str
-        Why no peer would accept it, and what mends that; empty if one would.
+        Why peers would reject the file and how to fix it; empty if it is valid.
     is_due : bool
-        Whether it is time for a new one.
+        Whether less than half of the validity period remains.
     """
 
     path: Path
@@ -91,24 +89,24 @@ class Finding:
 
 
 class Authority:
-    """Issues the certificates of one cluster.
+    """The certificate authority (CA) of one cluster.
 
     Parameters
     ----------
     folder : path
-        Where `create` has put the authority, and where the nodes' files are.
+        Directory initialised by `create`. Issued files are written here by default.
 
     Raises
     ------
     CredentialsError
-        If there is none that can be used.
+        If the directory does not contain a usable CA.
     """
 
     def __init__(self, folder: Path | str) -> None:
         self.folder = Path(folder)
         key_path = self.folder / AUTHORITY_KEY_FILE
         if not key_path.exists():
-            raise CredentialsError(str(key_path), "there is no authority's key; run: crescando certs init")
+            raise CredentialsError(str(key_path), "CA key not found; run: crescando certs init")
         with _alone_in(self.folder):
             if _step_begun(self.folder) == REPLACED:
                 write_private(self.folder / STEP_FILE, REPLACED.encode())
@@ -124,10 +122,10 @@ class Authority:
         except (OSError, ValueError, TypeError) as error:
             raise CredentialsError(
                 str(self.folder),
-                f"there is no authority in it ({words_of(error)}); run: crescando certs init",
+                f"cannot load the CA ({words_of(error)}); run: crescando certs init",
             ) from error
         if not _are_pair(key, self._certificate):
-            raise CredentialsError(str(key_path), f"it is not the key of {AUTHORITY_FILE}")
+            raise CredentialsError(str(key_path), f"the key does not match {AUTHORITY_FILE}")
         assert isinstance(key, ec.EllipticCurvePrivateKey)
         self._key = key
         self.cluster = _cluster_of(self._certificate, path)
@@ -140,22 +138,23 @@ class Authority:
         cluster: str = CLUSTER,
         lifetime: datetime.timedelta = AUTHORITY_LIFETIME,
     ) -> Authority:
-        """Make a new authority in a folder, which is made if need be.
+        """Create a CA in ``folder``, creating the directory if necessary.
 
         Raises
         ------
         CredentialsError
-            If there is one already, or the cluster's name is none.
+            If a CA already exists or the cluster name is invalid.
         """
         folder = Path(folder)
         if not is_name(cluster):
             raise CredentialsError(
-                repr(cluster), "a cluster's name is of letters, digits, dots, hyphens and underscores"
+                repr(cluster), "a cluster name must consist of letters, digits, dots, hyphens and underscores"
             )
         for file in (AUTHORITY_KEY_FILE, AUTHORITY_FILE):
             if (folder / file).exists():
                 raise CredentialsError(
-                    str(folder / file), "there is an authority already; its nodes would not know a new one"
+                    str(folder / file),
+                    "a CA already exists; to replace it, run: crescando certs rotate --authority",
                 )
         folder.mkdir(mode=0o700, parents=True, exist_ok=True)
         _write_authority(folder / AUTHORITY_FILE, folder / AUTHORITY_KEY_FILE, cluster, lifetime)
@@ -168,37 +167,38 @@ class Authority:
         lifetime: datetime.timedelta = NODE_LIFETIME,
         begins: datetime.datetime | None = None,
     ) -> Path:
-        """Write the file of a node, with a new key; an older one is replaced.
+        """Write a certificate file with a new key, replacing any existing file, and return its path.
 
         Parameters
         ----------
         names : str
-            ``role/node`` of every process that the node runs; behind ``client/x`` also ``admin/x``, which
-            gives that client the right to administer the cluster.
+            ``role/node`` of each process on the node. Add ``admin/x`` after ``client/x`` to allow that
+            client to administer the cluster.
         path : path, optional
-            Where to; by default ``role-node.pem`` of the first name, in the folder.
+            Output file. Defaults to ``role-node.pem`` for the first name, in the CA directory.
         lifetime : timedelta
+            Validity period; it never extends past the expiry of the CA.
         begins : datetime, optional
-            Now, by default.
+            Start of the validity period. Defaults to now.
 
         Raises
         ------
         CredentialsError
-            If a name is none, or the file cannot be written.
+            If a name is invalid or the file cannot be written.
         """
         identities = [self._identity(name) for name in names]
         if not identities:
-            raise CredentialsError(str(path or self.folder), "name at least one process, as role/node")
+            raise CredentialsError(str(path or self.folder), "specify at least one process, as role/node")
         for right in identities:
             if right.role == ADMINISTRATOR and right._replace(role="client") not in identities:
                 raise CredentialsError(
                     str(path or self.folder),
-                    f"admin/{right.node} is a right and no process; name client/{right.node} too",
+                    f"admin/{right.node} is a privilege, not a process; also specify client/{right.node}",
                 )
         first = identities[0]
         target = Path(path) if path is not None else self.folder / f"{first.role}-{first.node}.pem"
         if target.name in _OWN_FILES:
-            raise CredentialsError(str(target), "this is the authority's own file")
+            raise CredentialsError(str(target), "this file name is reserved for the CA; choose another")
         key = ec.generate_private_key(ec.SECP256R1())
         start = begins or datetime.datetime.now(datetime.UTC)
         end = min(start + lifetime, self._certificate.not_valid_after_utc)
@@ -230,9 +230,9 @@ class Authority:
         return target
 
     def ensure(self, *names: str) -> Path:
-        """Give the file of a node, which is issued if there is none or it is time for a new one.
+        """Return a node's certificate file, issuing it if it is missing, unusable or due for renewal.
 
-        A right to administer that it gives already stays.
+        An existing administrator privilege is preserved.
         """
         first = self._identity(names[0])
         path = self.folder / f"{first.role}-{first.node}.pem"
@@ -246,10 +246,9 @@ class Authority:
         return self.issue(*names)
 
     def rotate(self, *, is_forced: bool = False) -> list[Path]:
-        """Issue anew the nodes' files of the folder for which it is time, or all of them.
+        """Renew the certificates that are due, or all if ``is_forced``, and return their paths.
 
-        Names and length of life stay as they are. Files that cannot be read
-        are left alone; `check` tells of them.
+        Names and lifetimes are preserved. Unreadable files are skipped; `check` reports them.
         """
         renewed = []
         for path in node_files(self.folder):
@@ -262,15 +261,15 @@ class Authority:
         return renewed
 
     def rotate_authority(self, lifetime: datetime.timedelta = AUTHORITY_LIFETIME) -> str:
-        """Take the next of the three steps to a new authority, and issue all nodes' files anew.
+        """Run the next of the three steps that replace the CA, and reissue all certificate files.
 
-        Every node must have its new file before the step after this one. A step that was
-        interrupted is finished, and no other one taken.
+        Distribute the files to every node before the next step. If a step was interrupted, this call
+        only completes that step.
 
         Returns
         -------
         str
-            What was done: ``announced``, ``replaced`` or ``finished``.
+            The completed step: ``announced``, ``replaced`` or ``finished``.
         """
         folder = self.folder
         with _alone_in(folder):
@@ -298,8 +297,8 @@ class Authority:
         if identity is None or identity.role not in (*ROLES, ADMINISTRATOR):
             raise CredentialsError(
                 repr(name),
-                f"a process is named role/node, with a role of {', '.join(ROLES)}, "
-                "and a node of letters, digits, dots, hyphens and underscores",
+                f"a process name must be role/node, where role is one of {', '.join(ROLES)} and node "
+                "consists of letters, digits, dots, hyphens and underscores",
             )
         return identity
 
@@ -327,7 +326,7 @@ def _step_begun(folder: Path) -> str:
     if path.exists():
         step = path.read_text("utf-8", errors="replace").strip()
         if step not in (ANNOUNCED, REPLACED, FINISHED):
-            raise CredentialsError(str(path), f"{step!r:.40} is no step of a change of authority; remove it")
+            raise CredentialsError(str(path), f"{step!r:.40} is not a CA rotation step; remove this file")
         return step
     # Versions that wrote no step down were interrupted in the middle of this one.
     has_next_key = (folder / NEXT_KEY_FILE).exists()
@@ -362,36 +361,36 @@ def _replace_authority(folder: Path) -> None:
             following.replace(folder / AUTHORITY_FILE)
     except OSError as error:
         raise CredentialsError(
-            str(folder), f"the change of authority that was begun in it cannot go on: {error.strerror}"
+            str(folder), f"cannot resume the interrupted CA rotation: {error.strerror}"
         ) from error
 
 
 def with_right(name: str) -> tuple[str, str]:
-    """Give a client's name, and that of its right to administer.
+    """Return ``("client/x", "admin/x")`` for the name ``client/x``.
 
     Raises
     ------
     CredentialsError
-        If it is no client's.
+        If the name is not that of a client.
     """
     role, _, node = name.partition("/")
     if role != "client":
-        raise CredentialsError(repr(name), "only a client is given the right to administer")
+        raise CredentialsError(repr(name), "only clients can have the administrator privilege")
     return name, f"{ADMINISTRATOR}/{node}"
 
 
 def node_files(folder: Path) -> list[Path]:
-    """Give the files of a folder that are nodes'."""
+    """Return the node and client certificate files in a directory."""
     return [path for path in sorted(folder.glob("*.pem")) if path.name not in _OWN_FILES]
 
 
 def check(path: Path) -> Finding:
-    """Say what a node's file holds, and whether a peer would accept it."""
+    """Report the contents of a certificate file and whether peers would accept it."""
     try:
         certificate = x509.load_pem_x509_certificate(path.read_bytes())
         names = _identities_of(certificate)
     except (OSError, ValueError) as error:
-        return Finding(path, fault=f"it holds no certificate: {words_of(error)}")
+        return Finding(path, fault=f"cannot read a certificate: {words_of(error)}")
     fault = ""
     try:
         FileCredentials(path)
@@ -411,12 +410,12 @@ def check(path: Path) -> Finding:
 
 
 def write_private(path: Path, data: bytes) -> None:
-    """Write a file that only its owner can read, whole or not at all.
+    """Atomically write a file that only its owner can read.
 
     Raises
     ------
     CredentialsError
-        If it cannot be written.
+        If the file cannot be written.
     """
     # Two threads may write the same file: the last one stays, whole.
     draft = path.with_name(f".{path.name}.{os.getpid()}.{os.urandom(4).hex()}")
@@ -432,7 +431,7 @@ def write_private(path: Path, data: bytes) -> None:
             draft.unlink(missing_ok=True)
             raise
     except OSError as error:
-        raise CredentialsError(str(path), f"it cannot be written: {error.strerror}") from error
+        raise CredentialsError(str(path), f"the file cannot be written: {error.strerror}") from error
 
 
 def _write_authority(path: Path, key_path: Path, cluster: str, lifetime: datetime.timedelta) -> None:
@@ -523,5 +522,5 @@ def _identities_of(certificate: x509.Certificate) -> list[Identity]:
 def _cluster_of(certificate: x509.Certificate, path: Path) -> str:
     named = [uri.removeprefix(SCHEME) for uri in _uris_of(certificate) if uri.startswith(SCHEME)]
     if len(named) != 1 or not is_name(named[0]):
-        raise CredentialsError(str(path), "it is not the authority of a cluster; run: crescando certs init")
+        raise CredentialsError(str(path), "not the CA certificate of a cluster; run: crescando certs init")
     return named[0]

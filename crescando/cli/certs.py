@@ -27,44 +27,58 @@ def add_to(commands: Any) -> None:
     """Add the command to those of the program."""
     certs = commands.add_parser(
         "certs",
-        help="make, check and renew the certificates that processes prove themselves with",
-        description="Keeps a certificate authority in one folder and writes one file per node: its key, "
-        "its certificate, and the authority it trusts. Running processes take up a new file by themselves.",
+        help="create, check and renew TLS certificates",
+        description="Manage the cluster's certificate authority (CA). Each node gets one file with its "
+        "private key, its certificate and the trusted CA. Running processes reload a changed "
+        "file automatically.",
     )
-    actions = certs.add_subparsers(dest="action", required=True)
+    actions = certs.add_subparsers(dest="action", required=True, title="commands")
     common = argparse.ArgumentParser(add_help=False)
-    common.add_argument("--dir", type=Path, default=FOLDER, help=f"the folder (default: {FOLDER})")
-    common.add_argument("--json", action="store_true", help="print one JSON object and nothing else")
+    common.add_argument("--dir", type=Path, default=FOLDER, help=f"certificate directory (default: {FOLDER})")
+    common.add_argument("--json", action="store_true", help="print the result as one JSON object")
 
-    init = actions.add_parser("init", parents=[common], help="make a new authority")
-    init.add_argument("--cluster", default=None, help="the cluster's name (default: crescando)")
+    init = actions.add_parser(
+        "init", parents=[common], help="create a certificate authority and an administrator certificate"
+    )
+    init.add_argument(
+        "--cluster", default=None, help="cluster name; must match the cluster file (default: crescando)"
+    )
     init.set_defaults(run=_init)
 
-    issue = actions.add_parser("issue", parents=[common], help="write nodes' files, with new keys")
-    issue.add_argument("names", nargs="+", metavar="ROLE/NODE", help="such as storage/s1")
+    issue = actions.add_parser("issue", parents=[common], help="issue certificates with new private keys")
     issue.add_argument(
-        "--together", type=Path, metavar="FILE", help="one file for a node that runs all of them"
+        "names",
+        nargs="+",
+        metavar="ROLE/NODE",
+        help="processes to issue certificates for, such as storage/s1 or client/app",
     )
     issue.add_argument(
-        "--admin", action="store_true", help="give clients the right to administer the cluster"
+        "--together", type=Path, metavar="FILE", help="write one certificate for all the names to FILE"
     )
-    issue.add_argument("--days", type=float, default=None, help="length of life (default: 30)")
+    issue.add_argument(
+        "--admin", action="store_true", help="allow the named clients to administer the cluster"
+    )
+    issue.add_argument(
+        "--days", type=float, default=None, help="validity period in days, at most 3650 (default: 30)"
+    )
     issue.set_defaults(run=_issue)
 
     check = actions.add_parser(
-        "check", parents=[common], help="say what is in the files; exit status 1 if one is of no use"
+        "check", parents=[common], help="validate certificate files; exit with status 1 if any is unusable"
     )
-    check.add_argument("files", nargs="*", type=Path, help="by default those in the folder")
+    check.add_argument(
+        "files", nargs="*", type=Path, help="files to check (default: all node and client files in --dir)"
+    )
     check.set_defaults(run=_check)
 
     rotate = actions.add_parser(
-        "rotate", parents=[common], help="issue anew what has lived half its life, or is told to be"
+        "rotate", parents=[common], help="renew certificates that are past half of their validity period"
     )
-    rotate.add_argument("--all", action="store_true", help="all nodes' files, whatever their age")
+    rotate.add_argument("--all", action="store_true", help="renew all certificates regardless of age")
     rotate.add_argument(
         "--authority",
         action="store_true",
-        help="take the next of three steps to a new authority; hand out the files after each",
+        help="run the next of the three steps that replace the CA; distribute the files after each step",
     )
     rotate.set_defaults(run=_rotate)
 
@@ -83,8 +97,9 @@ def _init(parsed: argparse.Namespace) -> int:
     _say(
         parsed,
         {"cluster": authority.cluster, "folder": str(parsed.dir), "issued": [str(first)]},
-        f"an authority of the cluster {authority.cluster!r} is in {parsed.dir}; keep it to yourself",
-        f"{first}: {FIRST_NODE}, which may administer the cluster",
+        f"created a certificate authority for cluster {authority.cluster!r} in {parsed.dir}; keep this "
+        "directory private",
+        f"{first}: {FIRST_NODE} (cluster administrator)",
     )
     return 0
 
@@ -109,7 +124,7 @@ def _issue(parsed: argparse.Namespace) -> int:
 
 def _days(days: float) -> float:
     if not 0 < days <= 3650:
-        raise SpecError(f"a certificate lives at least a little and at most 3650 days, not {days:g}")
+        raise SpecError(f"--days must be greater than 0 and at most 3650, not {days:g}")
     return days
 
 
@@ -117,7 +132,7 @@ def _check(parsed: argparse.Namespace) -> int:
     certificates = _certificates()
     files: list[Path] = parsed.files or certificates.node_files(parsed.dir)
     if not files:
-        raise SpecError(f"there are no nodes' files in {parsed.dir}; run: crescando certs issue ROLE/NODE")
+        raise SpecError(f"no certificate files found in {parsed.dir}; run: crescando certs issue ROLE/NODE")
     findings: list[Finding] = [certificates.check(path) for path in files]
     _say(parsed, {"files": [_object_of(finding) for finding in findings]}, *map(_line_of, findings))
     return 1 if any(finding.fault for finding in findings) else 0
@@ -135,17 +150,19 @@ def _object_of(finding: Finding) -> dict[str, object]:
 
 
 def _line_of(finding: Finding) -> str:
-    names = ", ".join(finding.names) or "nobody"
+    names = ", ".join(finding.names) or "unknown"
     if finding.fault:
         return f"{finding.path}: {names}: {finding.fault}"
-    due = "; time for a new one: crescando certs rotate" if finding.is_due else ""
-    return f"{finding.path}: {names}, until {finding.expires:%Y-%m-%d %H:%M} UTC{due}"
+    due = "; due for renewal, run: crescando certs rotate" if finding.is_due else ""
+    return f"{finding.path}: {names}, valid until {finding.expires:%Y-%m-%d %H:%M} UTC{due}"
 
 
 _STEPS = {
-    "announced": "the nodes' files trust a new authority beside the old one; hand them out, then go on",
-    "replaced": "the nodes' files are signed by the new authority; hand them out, then go on",
-    "finished": "the nodes' files trust the new authority only; hand them out",
+    "announced": "step 1 of 3: the files trust the old and the new CA; distribute them, then run this "
+    "command again",
+    "replaced": "step 2 of 3: the files are signed by the new CA; distribute them, then run this command "
+    "again",
+    "finished": "step 3 of 3: the files trust only the new CA; distribute them",
 }
 
 
@@ -160,7 +177,7 @@ def _rotate(parsed: argparse.Namespace) -> int:
     _say(
         parsed,
         {"renewed": list(map(str, renewed))},
-        *(map(str, renewed) if renewed else ["nothing is to be renewed yet"]),
+        *(map(str, renewed) if renewed else ["no certificates are due for renewal"]),
     )
     return 0
 

@@ -1,7 +1,7 @@
 """``crescando up``, ``down`` and ``status``: a cluster of operating-system processes from one file.
 
 Rules of the file: arguments in, lines or one JSON object out; processes are
-started and asked in `crescando.nodes`. Exit statuses are in `docs/operations.md`.
+started and asked in `crescando.nodes`. Exit statuses are in `docs/reference/cli.md`.
 """
 
 from __future__ import annotations
@@ -42,27 +42,48 @@ def add_to(commands: Any) -> None:
     """Add the commands to those of the program."""
     up = commands.add_parser(
         "up",
-        help="start a cluster on this host, or one node of it",
-        description="Starts every process of a cluster file as an operating-system process on this host, "
-        "says when all take part, and ends them with Ctrl-C. With --node it is one of them.",
+        help="start a cluster, or one of its nodes, on this host",
+        description="Start each node in the cluster file as a separate process on this host and report "
+        "when the cluster is ready. Ctrl-C stops it. With --node, run a single node.",
     )
-    up.add_argument("-f", "--file", type=Path, default=FILE, help=f"the cluster file (default: {FILE})")
-    up.add_argument("-d", "--detach", action="store_true", help="return when it is ready; end it with `down`")
-    up.add_argument("--timeout", type=seconds, default=None, help="seconds that it may take to be ready")
-    up.add_argument("--node", metavar="NAME", help="start only this process, in the foreground")
+    up.add_argument("-f", "--file", type=Path, default=FILE, help=f"cluster file (default: {FILE})")
+    up.add_argument(
+        "-d",
+        "--detach",
+        action="store_true",
+        help="run in the background and return when the cluster is ready; stop it with 'crescando down'",
+    )
+    up.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        default=None,
+        help="seconds to wait for startup (default: 120)",
+    )
+    up.add_argument("--node", metavar="NAME", help="run only this node, in the foreground")
     up.add_argument(
         "--found",
         action="store_true",
-        help="with --node: this is the first life of a process with which the cluster begins; "
-        "without it the process joins the cluster that runs",
+        help="with --node: start as a founding member of a new cluster, instead of joining a running one; "
+        "use only on the first start",
     )
     up.set_defaults(run=_up)
 
-    down = commands.add_parser("down", help="end the cluster that was started here")
-    down.add_argument("-f", "--file", type=Path, default=None, help="its file, if several run here")
+    down = commands.add_parser(
+        "down", help="stop the cluster started from this directory and discard its data"
+    )
+    down.add_argument(
+        "-f",
+        "--file",
+        type=Path,
+        default=None,
+        help="cluster file; required if several clusters were started from this directory",
+    )
     down.set_defaults(run=_down)
 
-    status = commands.add_parser("status", help="say how a cluster and each of its nodes are")
+    status = commands.add_parser(
+        "status", help="show the health of the cluster and its nodes; exit with status 1 if unhealthy"
+    )
     add_file(status)
     status.add_argument(
         "--watch",
@@ -70,16 +91,20 @@ def add_to(commands: Any) -> None:
         type=seconds,
         const=WATCH_S,
         metavar="SECONDS",
-        help=f"go on, every so many seconds (default: {WATCH_S:g})",
+        help=f"refresh at this interval until interrupted ({WATCH_S:g} seconds if no value is given)",
     )
     status.set_defaults(run=_status)
 
     doctor = commands.add_parser(
         "doctor",
-        help="look for what is wrong, or will be, with a cluster and this host, and say what mends it",
+        help="check the cluster and this host for problems and suggest fixes",
     )
     doctor.add_argument(
-        "what", nargs="?", choices=("cluster", "spark"), default="cluster", help="by default the cluster"
+        "what",
+        nargs="?",
+        choices=("cluster", "spark"),
+        default="cluster",
+        help="check the cluster or the Spark installation (default: cluster)",
     )
     add_file(doctor)
     doctor.set_defaults(run=_doctor)
@@ -118,9 +143,13 @@ def seconds(text: str) -> float:
 def add_file(command: argparse.ArgumentParser) -> None:
     """Add what every command that looks at a cluster takes."""
     command.add_argument(
-        "-f", "--file", type=Path, default=None, help=f"the cluster file (default: what runs here, or {FILE})"
+        "-f",
+        "--file",
+        type=Path,
+        default=None,
+        help=f"cluster file (default: that of the cluster started from this directory, or {FILE})",
     )
-    command.add_argument("--json", action="store_true", help="print one JSON object and nothing else")
+    command.add_argument("--json", action="store_true", help="print JSON, one object per line")
 
 
 # Starting and ending.
@@ -135,10 +164,10 @@ def _up(parsed: argparse.Namespace) -> int:
     timeout_s = READY_S if parsed.timeout is None else parsed.timeout
     if parsed.node is not None:
         if parsed.detach:
-            raise SpecError("a node runs in the foreground: leave out -d, or have a service manager start it")
+            raise SpecError("--node cannot be combined with --detach; omit -d, or use a service manager")
         return _one_node(file, parsed, timeout_s)
     if parsed.found:
-        raise SpecError("--found goes with --node; without it the whole cluster begins anyway")
+        raise SpecError("--found requires --node; omit it to start the whole cluster")
     if parsed.detach:
         return _detached(file, timeout_s)
     launcher = Launcher(file, _say)
@@ -149,7 +178,7 @@ def _up(parsed: argparse.Namespace) -> int:
                 f"the cluster {file.name!r} is ready after {time.monotonic() - began_s:.1f} s: {url_of(file)}"
             )
             launcher.watch()
-    _say(f"the cluster {file.name!r} has ended")
+    _say(f"the cluster {file.name!r} has stopped")
     return 0
 
 
@@ -219,9 +248,11 @@ def _down(parsed: argparse.Namespace) -> int:
     name = None if parsed.file is None else read_cluster_file(parsed.file).name
     running = find_running(name)
     if running is None:
-        raise SpecError("no cluster runs here; look in the folder in which it was started")
+        raise SpecError(
+            "no cluster is running in this directory; change to the directory it was started from"
+        )
     end_running(running)
-    _say(f"the cluster {running.name!r} has ended")
+    _say(f"the cluster {running.name!r} has stopped")
     return 0
 
 
@@ -243,21 +274,21 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 
     running = find_running()
     if running is None:
-        raise SpecError("no cluster runs here; start one with: crescando up -d")
+        raise SpecError("no cluster is running in this directory; start one with: crescando up -d")
     file, _ = find_file(Path(running.file))
 
     def kill(process: ProcessId) -> None:
         # Looked up anew: a node that was started again is another process.
         present = find_running(running.name)
         if present is None or process.node not in present.nodes:
-            raise SpecError(f"{process} does not run here")
+            raise SpecError(f"{process} is not running on this host")
         os.kill(present.nodes[process.node], signal.SIGKILL)
 
     with connected(file, Path(running.folder)) as store:
         if table in store.tables():
             raise SpecError(
-                f"the cluster has a table {table!r}, which the demo would take away; drop it yourself, "
-                "or run the demo on another cluster"
+                f"table {table!r} already exists and the demo would drop it; drop it first, or run the demo "
+                "on another cluster"
             )
         # Its sessions begin with the first question, which must not be asked under load.
         store.cluster.status()
@@ -315,7 +346,9 @@ def find_file(given: Path | None) -> tuple[ClusterFile, Path]:
         return read_cluster_file(running.file), Path(running.folder)
     if FILE.exists():
         return read_cluster_file(FILE), Path.cwd()
-    raise SpecError(f"no cluster runs here, and there is no {FILE}; name a cluster file with -f")
+    raise SpecError(
+        f"no cluster is running in this directory and {FILE} does not exist; specify a cluster file with -f"
+    )
 
 
 def url_of(file: ClusterFile) -> str:

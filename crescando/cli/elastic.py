@@ -28,42 +28,88 @@ ACTIONS = ("expand", "contract", "replace", "rebalance")
 
 def add_to(commands: Any) -> None:
     """Add the commands to those of the program."""
-    plan = _command(commands, "plan", _plan, "tell what a change of the ring would do, and change nothing")
-    plan.add_argument("action", choices=ACTIONS)
-    plan.add_argument("process", nargs="?", help="such as s4")
-    plan.add_argument("--at", type=_position, help="a ring position")
-    plan.add_argument("--by", help="who takes the place")
-    plan.add_argument("--force", action="store_true", default=None, help="as of contract")
+    plan = _command(commands, "plan", _plan, "preview a ring change without applying it")
+    plan.add_argument("action", choices=ACTIONS, help="ring change to preview")
+    plan.add_argument(
+        "process", nargs="?", help="storage process, such as s4; required for contract and replace"
+    )
+    plan.add_argument(
+        "--at", metavar="POSITION", type=_position, help="for expand and rebalance: target ring position"
+    )
+    plan.add_argument("--by", metavar="STANDBY", help="for replace: the standby that takes over")
+    plan.add_argument(
+        "--force",
+        action="store_true",
+        default=None,
+        help="for contract: allow fewer replicas than the replication factor",
+    )
 
-    expand = _move(commands, "expand", "give a storage process on standby a place on the ring")
-    expand.add_argument("process", nargs="?", help="by default the first on standby")
-    expand.add_argument("--at", type=_position, help="its ring position")
-    contract = _move(commands, "contract", "take a storage process off the ring")
-    contract.add_argument("process", help="such as s4")
+    expand = _move(commands, "expand", "add a standby storage process to the ring")
+    expand.add_argument("process", nargs="?", help="standby to add (default: the first standby)")
+    expand.add_argument(
+        "--at",
+        metavar="POSITION",
+        type=_position,
+        help="ring position, in decimal or 0x hexadecimal (default: the one that best relieves the most "
+        "loaded process)",
+    )
+    contract = _move(commands, "contract", "remove a storage process from the ring and make it a standby")
+    contract.add_argument("process", help="storage process to remove, such as s4")
     contract.add_argument(
-        "--force", action="store_true", default=None, help="even if fewer copies are left than promised"
+        "--force",
+        action="store_true",
+        default=None,
+        help="allow fewer replicas than the replication factor; at least one always remains",
     )
-    replace = _move(commands, "replace", "give a storage process's place to one on standby")
-    replace.add_argument("process", help="such as s4")
-    replace.add_argument("--by", help="by default the first on standby")
-    rebalance = _move(commands, "rebalance", "give a storage process another place on the ring")
-    rebalance.add_argument("process", nargs="?", help="by default the one by which most is won")
-    rebalance.add_argument("--at", type=_position, help="its ring position")
+    replace = _move(commands, "replace", "replace a storage process with a standby")
+    replace.add_argument("process", help="storage process to replace, such as s4")
+    replace.add_argument(
+        "--by", metavar="STANDBY", help="standby that takes over (default: the first standby)"
+    )
+    rebalance = _move(commands, "rebalance", "move a storage process to another ring position")
+    rebalance.add_argument(
+        "process", nargs="?", help="storage process to move (default: the one that improves the balance most)"
+    )
+    rebalance.add_argument(
+        "--at",
+        metavar="POSITION",
+        type=_position,
+        help="ring position, in decimal or 0x hexadecimal (default: the one that best relieves the most "
+        "loaded process)",
+    )
 
-    remove = _command(commands, "remove", _remove, "let a process on standby, or a super, leave")
-    remove.add_argument("process", help="such as s5")
-    routers = _command(commands, "routers", _routers, "show the routers, or have one more or one less")
-    routers.add_argument("action", nargs="?", choices=("add", "remove"))
-    routers.add_argument("process", nargs="?", help="such as r4: to be added, it must run and stand by")
-    _command(commands, "ring", _ring, "show the ring, its ranges and their owners")
-    _command(commands, "moves", _moves, "show the changes of the ring that are under way")
-    events = _command(commands, "events", _events, "show what happened to the cluster, and what happens")
-    events.add_argument("--after", type=int, default=-1, help="a position; by default from the beginning")
-    top = _command(commands, "top", _top, "show what every node does, again and again")
-    top.add_argument(
-        "--every", type=seconds, default=WATCH_S, metavar="SECONDS", help=f"pause (default: {WATCH_S:g})"
+    remove = _command(commands, "remove", _remove, "remove a standby or a supervisor from the cluster")
+    remove.add_argument("process", help="process to remove, such as s5")
+    routers = _command(commands, "routers", _routers, "list, add or remove routers")
+    routers.add_argument(
+        "action", nargs="?", choices=("add", "remove"), help="membership change; omit to list the routers"
     )
-    top.add_argument("--times", type=int, default=0, help="how often; by default until Ctrl-C")
+    routers.add_argument(
+        "process",
+        nargs="?",
+        help="router name, such as r4; a router to be added must be running as a standby",
+    )
+    _command(commands, "ring", _ring, "show the ring's key ranges and their replicas")
+    _command(commands, "moves", _moves, "show ring changes in progress")
+    events = _command(commands, "events", _events, "print past cluster events and follow new ones")
+    events.add_argument(
+        "--after",
+        metavar="POSITION",
+        type=int,
+        default=-1,
+        help="start after this log position (default: the oldest retained event)",
+    )
+    top = _command(commands, "top", _top, "show live statistics for each node")
+    top.add_argument(
+        "--every",
+        type=seconds,
+        default=WATCH_S,
+        metavar="SECONDS",
+        help=f"refresh interval in seconds (default: {WATCH_S:g})",
+    )
+    top.add_argument(
+        "--times", type=int, default=0, help="number of reports to print (default: until interrupted)"
+    )
 
 
 def _command(
@@ -79,7 +125,13 @@ def _command(
 
 def _move(commands: Any, name: str, text: str) -> argparse.ArgumentParser:
     parser = _command(commands, name, _change, text)
-    parser.add_argument("--timeout", type=seconds, default=MOVE_S, help="seconds to follow it")
+    parser.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        default=MOVE_S,
+        help=f"seconds to wait; the change continues after a timeout (default: {MOVE_S:g})",
+    )
     return parser
 
 
@@ -87,7 +139,9 @@ def _position(text: str) -> int:
     try:
         return int(text, 0)
     except ValueError:
-        raise argparse.ArgumentTypeError("must be a whole number, or 0x and hexadecimal digits") from None
+        raise argparse.ArgumentTypeError(
+            "must be a decimal integer, or a hexadecimal one prefixed with 0x"
+        ) from None
 
 
 @contextmanager
@@ -129,19 +183,19 @@ def _change(parsed: argparse.Namespace) -> int:
 def _remove(parsed: argparse.Namespace) -> int:
     with _cluster(parsed) as cluster:
         gone = cluster.remove(parsed.process)
-    print(_json({"removed": gone}) if parsed.json else f"{gone} has left")
+    print(_json({"removed": gone}) if parsed.json else f"{gone} has left the cluster")
     return 0
 
 
 def _routers(parsed: argparse.Namespace) -> int:
     if (parsed.action is None) != (parsed.process is None):
-        raise SpecError(f"{parsed.action} which router? name one, such as r4")
+        raise SpecError(f"routers {parsed.action} requires a router name, such as r4")
     with _cluster(parsed) as cluster:
         if parsed.action is not None:
             change = cluster.add_router if parsed.action == "add" else cluster.remove_router
             changed = change(parsed.process)
             if not parsed.json:
-                print(f"{changed} is {'a member' if parsed.action == 'add' else 'no member any more'}")
+                print(f"{changed} is {'a member' if parsed.action == 'add' else 'no longer a member'}")
         members = cluster.members()
     print(_json({"routers": members}) if parsed.json else "\n".join(map(str, members)))
     return 0
@@ -160,7 +214,7 @@ def _moves(parsed: argparse.Namespace) -> int:
     if parsed.json:
         print(_json({"moves": status.changes}))
     else:
-        print("\n".join(map(str, status.changes)) or "no change of the ring is under way")
+        print("\n".join(map(str, status.changes)) or "no ring changes in progress")
     return 0
 
 
@@ -190,10 +244,10 @@ def _top(parsed: argparse.Namespace) -> int:
 
 def _table(before: dict[str, dict[str, int]], counted: dict[str, dict[str, int]], took_s: float) -> str:
     """Give what storage processes, routers and supers count, each kind under its own heads."""
-    heads = f"{'process':<24} {'rows':>12} {'MiB':>8} {'pins':>5} {'their MiB':>9}"
+    heads = f"{'process':<24} {'rows':>12} {'MiB':>8} {'pins':>5} {'pin MiB':>9}"
     storages = [f"{heads} {'operations/s':>13} {'cycles/s':>9} {'queued':>8}"]
-    routers = [f"{'process':<24} {'leads':>12} {'instances/s':>13} {'pending':>9} {'unstable MiB':>13}"]
-    supers = [f"{'process':<24} {'watched':>12} {'silent':>13} {'suspicions':>11}"]
+    routers = [f"{'process':<24} {'leader':>12} {'instances/s':>13} {'pending':>9} {'unstable MiB':>13}"]
+    supers = [f"{'process':<24} {'monitored':>12} {'unresponsive':>13} {'suspicions':>11}"]
     for name, now in counted.items():
         then = before.get(name, now)
         if "rows" in now:

@@ -21,17 +21,18 @@ QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command.
+    """Run a ``crescando`` command.
 
     Parameters
     ----------
     arguments : sequence of str or None
-        The words after the program's name; None takes the process's own.
+        Arguments after the program name; defaults to ``sys.argv[1:]``.
 
     Returns
     -------
     int
-        0 if all went well, 1 if a check failed, 2 if it could not be run; `docs/operations.md` has all.
+        Exit status: 0 on success, 1 if a check failed, 2 if the command could not run.
+        ``docs/reference/cli.md`` lists the others.
     """
     parsed = _parser().parse_args(arguments)
     try:
@@ -55,28 +56,28 @@ def _parser() -> argparse.ArgumentParser:
         prog="crescando", description="A main-memory, scan-only, elastic and strongly consistent store."
     )
     parser.add_argument("--version", action="version", version=f"crescando {__version__}")
-    commands = parser.add_subparsers(dest="command", required=True)
+    commands = parser.add_subparsers(dest="command", required=True, title="commands", metavar="COMMAND")
     demo = commands.add_parser(
         "demo",
-        help="run real flights through a small cluster, kill two of its processes, check every answer",
-        description="Loads a year of flights into an embedded cluster, lets several clients work on them, "
-        "kills the lead router and a storage process meanwhile, and compares every answer and every replica "
-        "with SQLite.",
+        help="run a workload on flight data, kill two processes and verify every result",
+        description="Load a year of flights into an embedded cluster and run concurrent clients. Kill the "
+        "lead router and a storage process during the run, then compare every result and "
+        "replica with SQLite.",
     )
-    demo.add_argument("--seed", type=int, default=1, help="decides every operation (default: 1)")
-    demo.add_argument("--json", action="store_true", help="print one JSON object and nothing else")
+    demo.add_argument("--seed", type=int, default=1, help="random seed for the workload (default: 1)")
+    demo.add_argument("--json", action="store_true", help="print the result as one JSON object")
     demo.add_argument(
-        "--operations", type=_positive, default=None, help="how many operations (default: 8,000)"
+        "--operations", type=_positive, default=None, help="number of operations (default: 8,000)"
     )
     demo.add_argument(
         "--quick",
         action="store_true",
-        help=f"only {QUICK_ROWS:,} flights, and {QUICK_OPERATIONS:,} operations if not told otherwise",
+        help=f"load only {QUICK_ROWS:,} flights and default to {QUICK_OPERATIONS:,} operations",
     )
     demo.add_argument(
         "--cluster",
         action="store_true",
-        help="on the cluster that was started here with `crescando up`: real processes are killed",
+        help="use the cluster started from this directory with 'crescando up'; kills real processes",
     )
     demo.set_defaults(run=_demo)
     certs.add_to(commands)

@@ -30,10 +30,12 @@ def main(arguments: Sequence[str] | None = None) -> int:
         0 if it was ended, 2 if it could not begin, 3 if its process stopped by itself.
     """
     parser = argparse.ArgumentParser(prog="python -m crescando.nodes")
-    parser.add_argument("file")
-    parser.add_argument("name")
-    parser.add_argument("--incarnation", type=int, required=True)
-    parser.add_argument("--certificate", required=True)
+    parser.add_argument("file", help="cluster file")
+    parser.add_argument("name", help="node to run, such as s1")
+    parser.add_argument(
+        "--incarnation", type=int, required=True, help="1 for a founding member; higher on each restart"
+    )
+    parser.add_argument("--certificate", required=True, help="PEM file with the node's key and certificate")
     parsed = parser.parse_args(arguments)
     logging.basicConfig(
         level=logging.WARNING, stream=sys.stderr, format=f"{parsed.name}: %(levelname)s %(name)s: %(message)s"

@@ -1,8 +1,7 @@
-"""The cluster file: what a cluster is made of and where its processes listen, in TOML.
+"""The cluster file: a cluster's processes, addresses and settings, in TOML.
 
-Rules of the file: text in, one frozen value out; nothing is started or
-looked up here. A key that does not exist is refused with the one that is
-nearest, so that no setting is ever silently without effect.
+Parsing returns an immutable value; it starts nothing and resolves no addresses. An unknown key is
+rejected with the closest valid name, so a misspelled setting is never silently ignored.
 """
 
 from __future__ import annotations
@@ -58,23 +57,23 @@ _CLUSTER = {
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
-_SAID = {int: "a whole number", float: "a number", str: "a text", bool: "true or false"}
+_SAID = {int: "an integer", float: "a number", str: "a string", bool: "true or false"}
 
 
 @dataclass(frozen=True, slots=True)
 class Seat:
-    """A process of the file: its role and name, and where it listens."""
+    """A node entry in the cluster file: role, name and address."""
 
     role: str
     node: str
     host: str
     port: int
     is_founding: bool = True
-    """Whether the cluster begins with it; others stand by, and join later."""
+    """True for a founding member, False for a standby that joins later."""
 
     @property
     def process(self) -> ProcessId:
-        """The process in its first life."""
+        """The ID of the process's first incarnation."""
         return ProcessId(self.role, self.node, 1)
 
     @property
@@ -85,28 +84,28 @@ class Seat:
 
 @dataclass(frozen=True, slots=True)
 class ClusterFile:
-    """What a cluster file says.
+    """A parsed cluster file.
 
     Attributes
     ----------
     path : Path
+        Location of the file.
     name : str
-        The cluster's; certificates bear it.
+        Cluster name, as it appears in certificates.
     spec : ClusterSpec
-        Of the processes with which the cluster begins, and everybody's times and limits.
+        The founding processes, and all timeouts and limits.
     seats : tuple of Seat
-        Every process: routers, storage processes, supers, by their numbers.
+        All nodes: routers, storage processes, then supervisors, each in numeric order.
     certificates : Path
-        The folder with the nodes' files, as ``crescando certs`` makes it.
+        Certificate directory, as created by ``crescando certs``.
     restart : bool
-        Whether the launcher starts a node again that ended by itself.
+        Whether the launcher restarts a node that exits unexpectedly.
     listen : str
-        Where nodes listen, if not at the address under which others find them:
-        inside a container, ``0.0.0.0``. Empty otherwise.
+        Address to bind to, such as ``0.0.0.0`` in a container. If empty, the advertised address.
     meter : bool
-        Whether each node counts the CPU time of its layers, for one or two percent of it.
+        Whether nodes measure CPU time per layer, at an overhead of one to two percent.
     network : SocketLimits
-        Bounds of each node's transport.
+        Transport limits of each node.
     """
 
     path: Path
@@ -120,12 +119,12 @@ class ClusterFile:
     network: SocketLimits = field(default_factory=SocketLimits)
 
     def seat(self, node: str) -> Seat:
-        """Give a process by name.
+        """Return the entry of the named node.
 
         Raises
         ------
         SpecError
-            With the nearest name, if the file has none.
+            If there is no such node.
         """
         for seat in self.seats:
             if node in (seat.node, f"{seat.role}/{seat.node}"):
@@ -135,14 +134,14 @@ class ClusterFile:
 
 
 def read_cluster_file(path: Path | str) -> ClusterFile:
-    """Read a cluster file.
+    """Read and validate a cluster file.
 
-    Paths in it are relative to the folder in which the program was started.
+    Paths in the file are relative to the working directory.
 
     Raises
     ------
     SpecError
-        If there is none, or it says something that cannot be: the text names the key and the mend.
+        If the file cannot be read or contains an invalid setting.
     """
     path = Path(path)
     try:
@@ -151,11 +150,11 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
         is_utf16 = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
         tables = tomllib.loads(content.decode("utf-16" if is_utf16 else "utf-8-sig"))
     except OSError as error:
-        raise SpecError(f"{path} cannot be read: {error.strerror}; give another file with -f") from error
+        raise SpecError(f"{path} cannot be read: {error.strerror}; specify another file with -f") from error
     except UnicodeDecodeError as error:
         raise SpecError(f"{path} has an invalid byte at offset {error.start}; save it as UTF-8") from error
     except tomllib.TOMLDecodeError as error:
-        raise SpecError(f"{path} is no TOML: {error}") from error
+        raise SpecError(f"{path} is not valid TOML: {error}") from error
     try:
         return _made(path, tables)
     except SpecError as error:
@@ -166,7 +165,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
     known = ("cluster", *_KINDS, "addresses", "network", *_PARTS)
     for name, table in tables.items():
         if name not in known:
-            raise SpecError(f"there is no table [{name}]{_or(name, known)}; there are {', '.join(known)}")
+            raise SpecError(f"unknown table [{name}]{_or(name, known)}; valid tables are {', '.join(known)}")
         if not isinstance(table, dict):
             raise SpecError(f"{name} must be a table: write [{name}]")
     cluster = _checked("cluster", tables.get("cluster", {}), _CLUSTER)
@@ -187,7 +186,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
     name = cluster.get("name", "crescando")
     if not is_name(name):
         raise SpecError(
-            f"cluster.name must be of letters, digits, dots, hyphens and underscores, not {name!r}"
+            f"cluster.name must consist of letters, digits, dots, hyphens and underscores, not {name!r}"
         )
     return ClusterFile(
         path=path,
@@ -271,7 +270,7 @@ def _seats(
     known = tuple(seat.node for seat in seats)
     for node in addresses:
         if node not in known:
-            raise SpecError(f"[addresses] names {node!r}, which is no process{_or(node, known)}")
+            raise SpecError(f"[addresses] refers to unknown process {node!r}{_or(node, known)}")
     taken: dict[str, Seat] = {}
     for seat in seats:
         other = taken.setdefault(seat.address, seat)
@@ -285,7 +284,9 @@ def _checked(table: str, values: Mapping[str, Any], types: Mapping[str, type]) -
     known = tuple(types)
     for key, value in values.items():
         if key not in types:
-            raise SpecError(f"[{table}] has no key {key!r}{_or(key, known)}; it has {', '.join(known)}")
+            raise SpecError(
+                f"[{table}] has no key {key!r}{_or(key, known)}; valid keys are {', '.join(known)}"
+            )
         wanted = types[key]
         fits = type(value) is wanted or (wanted is float and type(value) is int)
         if not fits:

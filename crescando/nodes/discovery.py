@@ -145,7 +145,7 @@ def describe_all(
         found: dict[str, Heard | str] = {}
         for node, answer in zip(wanted, answers, strict=True):
             fault = transport.error_of(node_of(node))
-            found[node] = answer or (fault.reason if fault is not None else "it does not answer")
+            found[node] = answer or (fault.reason if fault is not None else "no response")
         asking.stop()
         transport.close()
         return found

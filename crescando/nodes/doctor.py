@@ -98,7 +98,7 @@ def _host() -> Iterator[Finding]:
         yield Finding(
             "file limit",
             "warning",
-            f"a process may have {soft:,} files and sockets open",
+            f"a process can open only {soft:,} files and sockets",
             f"raise it to {FILES_MIN:,} or more (the hard limit is {most}): ulimit -n {FILES_MIN}, "
             f"or LimitNOFILE={FILES_MIN} in a systemd unit",
         )
@@ -107,14 +107,16 @@ def _host() -> Iterator[Finding]:
     if importlib.util.find_spec("numba") is None:
         yield Finding("kernels", "warning", "numba is not installed: scans are slower", "pip install numba")
     elif os.environ.get(VARIABLE) == "numpy":
-        yield Finding("kernels", "good", f"NumPy's, since {VARIABLE} asks for them")
+        yield Finding("kernels", "good", f"using NumPy kernels, as set by {VARIABLE}")
     elif compiling() is not None:
-        yield Finding("kernels", "good", "not compiled yet; `crescando up` does it once, in the background")
+        yield Finding(
+            "kernels", "good", "not compiled yet; `crescando up` compiles them once, in the background"
+        )
     else:
         yield Finding("kernels", "good", "compiled")
     if importlib.util.find_spec("uvloop") is None:
         yield Finding(
-            "sockets", "warning", "uvloop is not installed: the network costs more", "pip install uvloop"
+            "sockets", "warning", "uvloop is not installed: networking uses more CPU", "pip install uvloop"
         )
     yield java()
 
@@ -123,22 +125,22 @@ def java() -> Finding:
     """Look for the Java that Spark would run on."""
     home = os.environ.get("JAVA_HOME")
     java = str(Path(home, "bin", "java")) if home else shutil.which("java")
-    mend = f"install a Java of version {JAVA_MIN} or newer, or set JAVA_HOME; nothing else needs it"
+    mend = f"install Java {JAVA_MIN} or newer, or set JAVA_HOME; only Spark requires it"
     if java is None or not Path(java).exists():
-        where = f"JAVA_HOME is {home}, and there is no {java}" if home else "there is no java"
+        where = f"JAVA_HOME is {home}, but {java} does not exist" if home else "java was not found"
         return Finding("Java", "warning", f"{where}: Spark cannot be used on this host", mend)
     try:
         told = subprocess.run([java, "-version"], capture_output=True, text=True, timeout=20, check=False)
     except (OSError, subprocess.TimeoutExpired) as error:
-        return Finding("Java", "warning", f"{java} does not run: {error}", mend)
+        return Finding("Java", "warning", f"could not run {java}: {error}", mend)
     found = re.search(r'version "(\d+)(?:\.(\d+))?', told.stderr + told.stdout)
     if found is None:
-        return Finding("Java", "warning", f"{java} does not say its version", mend)
+        return Finding("Java", "warning", f"{java} did not report its version", mend)
     # Before 9 it was called 1.8 and the like.
     version = int(found[2] or 0) if found[1] == "1" else int(found[1])
     if version < JAVA_MIN:
-        return Finding("Java", "warning", f"{java} is of version {version}", mend)
-    return Finding("Java", "good", f"{java} is of version {version}")
+        return Finding("Java", "warning", f"{java} is version {version}", mend)
+    return Finding("Java", "good", f"{java} is version {version}")
 
 
 # The file.
@@ -149,15 +151,15 @@ def _shape(file: ClusterFile) -> Iterator[Finding]:
     yield Finding(
         "cluster",
         "good",
-        f"{spec.routers} routers, {spec.storages} storage processes, {spec.supers} supers, "
-        f"{spec.replication} copies",
+        f"{spec.routers} routers, {spec.storages} storage processes, {spec.supers} supervisors, replication "
+        f"factor {spec.replication}",
     )
     for what, n in (("routers", spec.routers), ("supers", spec.supers)):
         if n < 3:
             yield Finding(
                 "cluster",
                 "warning",
-                f"with {n} {what} no failure of one is survived",
+                f"{what}.count = {n} tolerates no failure",
                 f"set {what}.count to 3",
             )
         elif n % 2 == 0:
@@ -171,12 +173,14 @@ def _shape(file: ClusterFile) -> Iterator[Finding]:
         yield Finding(
             "cluster",
             "warning",
-            "each row is kept once: what a storage process holds is lost with it",
+            "rows are not replicated: a storage process failure loses data",
             "set cluster.replication to 3",
         )
     hosts = {seat.host for seat in file.seats}
     if len(hosts) == 1:
-        yield Finding("cluster", "good", f"all on {next(iter(hosts))}: the host's failure is everybody's")
+        yield Finding(
+            "cluster", "good", f"all nodes are on {next(iter(hosts))}, which is a single point of failure"
+        )
 
 
 # Certificates.
@@ -187,7 +191,7 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
     folder = file.certificates
     if not folder.is_dir():
         yield Finding(
-            what, "fault", f"there is no folder {folder}", f"run: crescando certs init --dir {folder}"
+            what, "fault", f"directory {folder} does not exist", f"run: crescando certs init --dir {folder}"
         )
         return
     from crescando.certificates import AUTHORITY_KEY_FILE, check
@@ -211,7 +215,9 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
             yield Finding(what, "fault", f"{path}: {found.fault}")
         elif not set(names) <= set(found.names):
             together = f"crescando certs issue --dir {folder} --together {path} {' '.join(names)}"
-            yield Finding(what, "fault", f"{path} names {', '.join(found.names)}", f"run: {together}")
+            yield Finding(
+                what, "fault", f"{path} is valid only for {', '.join(found.names)}", f"run: {together}"
+            )
         elif found.expires is not None and found.expires - now < EXPIRES_SOON:
             yield Finding(
                 what,
@@ -222,13 +228,11 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
         else:
             n_good += 1
     if n_good:
-        yield Finding(what, "good", f"{n_good} nodes' files in {folder}")
+        yield Finding(what, "good", f"{n_good} valid node certificates in {folder}")
     if elsewhere:
-        yield Finding(
-            what, "good", f"the files of {', '.join(elsewhere)} are not here, and neither are their addresses"
-        )
+        yield Finding(what, "good", f"not checked for nodes on other hosts: {', '.join(elsewhere)}")
     elif has_authority:
-        yield Finding(what, "good", f"the authority is in {folder}; nodes' files are made when they start")
+        yield Finding(what, "good", f"the CA is in {folder}; node certificates are issued at startup")
 
 
 def _said_mend(file: ClusterFile, node: str) -> str:
@@ -247,7 +251,7 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
     try:
         credentials = client_credentials(file.certificates, client)
     except CrescandoError as error:
-        yield Finding("nodes", "warning", f"they cannot be asked: {error}")
+        yield Finding("nodes", "warning", f"cannot query the nodes: {error}")
     health = look(file, credentials) if credentials is not None else None
     if health is None or not any(node.described for node in health.nodes):
         yield from _free_ports(file)
@@ -262,8 +266,8 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
         yield Finding(
             "nodes",
             "fault",
-            f"{failed} failed, and nobody has its place on the ring",
-            "start a process on standby and run: "
+            f"failed and not yet replaced on the ring: {failed}",
+            "start a standby and run: "
             + " and ".join(f"crescando replace {process.node}" for process in sorted(health.config.failed))
             + "; or set healing.action to replace",
         )
@@ -272,13 +276,16 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
 def _node_mend(file: ClusterFile, node: NodeHealth) -> str:
     if node.described is None:
         own = FOLDER / file.name / f"{node.seat.node}.log"
-        log = f"look into {own}" if own.exists() else "look into its log"
-        return f"{log}; where nobody starts it again: crescando up -f {file.path} --node {node.seat.node}"
+        log = f"check {own}" if own.exists() else "check its log"
+        return (
+            f"{log}; if it is not restarted automatically, run: crescando up -f {file.path} --node "
+            f"{node.seat.node}"
+        )
     if node.host is None:
-        return "it begins when the others have begun: start them, or look into its log"
+        return "it needs the other founding nodes: start them, or check its log"
     if not node.host.is_running:
-        return "start its node again: it comes back as a later life"
-    return "a majority of the routers must run, and it must reach them: look at these first"
+        return "restart the node; it rejoins as a new incarnation"
+    return "check that a majority of the routers is running and reachable from this node"
 
 
 def _agreement(health: Health) -> Iterator[Finding]:
@@ -286,27 +293,27 @@ def _agreement(health: Health) -> Iterator[Finding]:
     asked = [node for node in health.nodes if node.described is not None]
     versions = {node.described.version for node in asked if node.described is not None}
     if versions == {VERSION}:
-        yield Finding("versions", "good", f"all {len(asked)} nodes that answer run crescando {VERSION}")
+        yield Finding("versions", "good", f"all {len(asked)} responding nodes run crescando {VERSION}")
     else:
         for node in asked:
             if node.described is not None and node.described.version != VERSION:
                 yield Finding(
                     "versions",
                     "warning",
-                    f"{node.seat.node} runs crescando {node.described.version}, and here is {VERSION}",
-                    "bring all nodes to one version, one after another",
+                    f"{node.seat.node} runs crescando {node.described.version}, but this host has {VERSION}",
+                    "upgrade the nodes to the same version, one at a time",
                 )
     off = [node for node in asked if abs(node.clock_s) > CLOCK_S]
     for node in off:
-        direction = "ahead" if node.clock_s > 0 else "behind"
+        direction = "ahead of" if node.clock_s > 0 else "behind"
         yield Finding(
             "clocks",
             "warning",
-            f"the clock of {node.seat.node} is {abs(node.clock_s):.1f} s {direction} of this host's",
-            "keep all clocks by NTP (chrony or systemd-timesyncd)",
+            f"the clock of {node.seat.node} is {abs(node.clock_s):.1f} s {direction} this host's",
+            "synchronise the clocks with NTP (chrony or systemd-timesyncd)",
         )
     if not off:
-        yield Finding("clocks", "good", f"no node's differs by more than {CLOCK_S:.0f} s")
+        yield Finding("clocks", "good", f"all node clocks are within {CLOCK_S:.0f} s of this host's")
 
 
 def _is_here(seat: Seat) -> bool:
@@ -337,9 +344,11 @@ def _free_ports(file: ClusterFile) -> Iterator[Finding]:
                     "ports",
                     "fault",
                     f"{seat.node} cannot listen at {seat.address}: {error.strerror}",
-                    f"end what listens there, or choose another address in {file.path}",
+                    f"stop the process using that port, or choose another address in {file.path}",
                 )
             else:
                 n_free += 1
     if n_free:
-        yield Finding("ports", "good", f"no node runs; {n_free} of {len(here)} ports are free here")
+        yield Finding(
+            "ports", "good", f"no node is running; {n_free} of {len(here)} ports are free on this host"
+        )

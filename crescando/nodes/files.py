@@ -43,7 +43,7 @@ def client_credentials(place: Path | str, name: str = "app") -> FileCredentials:
     """
     path = Path(place)
     if not path.exists():
-        raise CredentialsError(str(path), "there is no such file or folder; run: crescando certs init")
+        raise CredentialsError(str(path), "no such file or directory; run: crescando certs init")
     rights = (f"{ADMINISTRATOR}/{name}",) if name == ADMINISTRATOR else ()
     return FileCredentials(_file(path, None, "client", name, rights) if path.is_dir() else path)
 
@@ -61,14 +61,14 @@ def _file(folder: Path, cluster: str | None, role: str, node: str, further: tupl
         authority = Authority(folder)
         if cluster is not None and authority.cluster != cluster:
             raise CredentialsError(
-                str(folder), f"it is the authority of {authority.cluster!r}, and the cluster is {cluster!r}"
+                str(folder), f"the CA belongs to cluster {authority.cluster!r}, not {cluster!r}"
             )
         return authority.ensure(f"{role}/{node}", *further)
     if not path.exists():
         names = " ".join((f"{role}/{node}", *further))
         raise CredentialsError(
             str(path),
-            "there is none; run: crescando certs init, "
-            f"or where the authority is: crescando certs issue --together {path} {names}",
+            "certificate file not found; run: crescando certs init, or on the host with the CA: crescando "
+            f"certs issue --together {path} {names}",
         )
     return path

@@ -100,8 +100,8 @@ class Health:
         return "\n".join(self._lines())
 
     def _lines(self) -> Iterator[str]:
-        state = "well" if self.is_well else "not well"
-        yield f"cluster {self.name}: {state}; {'nobody leads' if self.lead is None else f'{self.lead} leads'}"
+        state = "healthy" if self.is_well else "unhealthy"
+        yield f"cluster {self.name}: {state}; lead router: {self.lead or 'none'}"
         for node in self.nodes:
             host = node.host
             name = f"{node.seat.role}/{node.seat.node}" if host is None else str(host.process)
@@ -110,12 +110,12 @@ class Health:
         if config is not None:
             lost = ", ".join(str(process) for process in sorted(config.failed))
             ring = config.ring
-            short = "" if ring.replication == ring.promised else f" of {ring.promised} promised"
+            short = "" if ring.replication == ring.promised else f" of {ring.promised} configured"
             # The place of one that has failed is still counted, and nobody has its copies.
-            few = f", fewer of those that {lost} had: failed, and not replaced yet" if lost else ""
-            yield f"  {ring.replication}{short} copies of each row{few}"
+            few = f", fewer for ranges on {lost} (failed, not yet replaced)" if lost else ""
+            yield f"  {ring.replication}{short} replicas of each row{few}"
             if config.changes:
-                yield f"  {len(config.changes)} changes of the ring under way"
+                yield f"  ring changes in progress: {len(config.changes)}"
 
     def _state(self, node: NodeHealth) -> str:
         host = node.host
@@ -127,10 +127,10 @@ class Health:
         pins = host.counters.get("pins")
         if pins:
             kept_bytes = host.counters.get("pinned_bytes", 0)
-            details += [f"{pins:,} pins for which {kept_bytes / 2**20:,.1f} MiB are kept"]
+            details += [f"{pins:,} pins retaining {kept_bytes / 2**20:,.1f} MiB"]
         if host.is_standby or (self.config is not None and host.process in _spares(self.config)):
             details += ["on standby"]
-        return ", ".join(["takes part", *details])
+        return ", ".join(["ready", *details])
 
 
 def look(file: ClusterFile, credentials: FileCredentials) -> Health:
@@ -148,15 +148,15 @@ def look(file: ClusterFile, credentials: FileCredentials) -> Health:
 
 def _health_of(seat: Seat, heard: Heard | str) -> NodeHealth:
     if isinstance(heard, str):
-        return NodeHealth(seat, None, f"does not answer: {heard}")
+        return NodeHealth(seat, None, f"is not responding: {heard}")
     told = heard.described
     host = told.hosts[-1] if told.hosts else None
     if host is None:
-        fault = "waits for others"
+        fault = "is waiting for other nodes"
     elif not host.is_running:
         fault = f"has stopped: {host.reason}"
     else:
-        fault = "" if host.is_ready or host.is_standby else "finds no router that leads"
+        fault = "" if host.is_ready or host.is_standby else "cannot reach a lead router"
     # Within the time that asking this one took, nobody can say.
     ahead_s = max(0.0, told.now_s - heard.told_s) - max(0.0, heard.asked_s - told.now_s)
     return NodeHealth(seat, host, fault, told, ahead_s)

@@ -149,7 +149,7 @@ class Launcher:
         """Have the kernels compiled once, if they are not; nobody waits for it."""
         command = compiling() if self.file.spec.engine == "scan" else None
         if command is not None:
-            self._say("compiling the kernels in the background; until then scans are slower")
+            self._say("compiling the kernels in the background; scans are slower until this finishes")
             self._compiler = subprocess.Popen(  # Our own module.
                 command,
                 stdin=subprocess.DEVNULL,
@@ -186,7 +186,7 @@ class Launcher:
             self._look(LOOK_S)
             for child in self._children.values():
                 if child.fault or child.process.poll() is not None:
-                    raise CrescandoError(f"{child.seat.node} does not begin: {self._last_words(child)}")
+                    raise CrescandoError(f"{child.seat.node} failed to start: {self._last_words(child)}")
             missing = [child.seat.node for child in self._children.values() if not child.is_ready]
             if not missing:
                 self._is_ready = True
@@ -206,7 +206,7 @@ class Launcher:
                 try:
                     self._write_record()
                 except SpecError as error:
-                    self._say(f"the record of the run is not up to date: {error}")
+                    self._say(f"could not update the run state file: {error}")
             if time.monotonic() > self._logs_s:
                 self._logs_s = time.monotonic() + LOGS_S
                 cut_logs(self.folder)
@@ -237,7 +237,7 @@ class Launcher:
             said = msgspec.json.decode(line, type=dict[str, str])
         except msgspec.MsgspecError:
             # Some library's, and no reason to end a cluster.
-            self._say(f"{child.seat.node} prints: {line.decode(errors='replace')}")
+            self._say(f"{child.seat.node} output: {line.decode(errors='replace')}")
             return
         if "ready" in said:
             child.is_ready = True
@@ -252,7 +252,7 @@ class Launcher:
             self._look(0.0)
             self._forget(child)
             del self._children[node]
-            self._say(f"{node} has ended: {self._last_words(child)}")
+            self._say(f"{node} exited: {self._last_words(child)}")
             # Whoever was asked to leave is not wanted any more.
             if self.file.restart and not child.fault.startswith(LEFT):
                 again = self._again.setdefault(node, _Again(0.0))
@@ -271,10 +271,10 @@ class Launcher:
                 try:
                     self._spawn(seat, certificate_for(self.file, seat), self._incarnations[node] + 1)
                 except (CrescandoError, OSError) as error:
-                    self._say(f"{node} cannot be started again yet: {error}")
+                    self._say(f"{node} cannot be restarted yet: {error}")
                     again.at_s = time.monotonic() + RESTART_S_MAX
                 else:
-                    self._say(f"{node} is started again, as its life {self._incarnations[node]}")
+                    self._say(f"{node} restarted as incarnation {self._incarnations[node]}")
         return len(self._children) > n_before
 
     def _last_words(self, child: _Child) -> str:
@@ -348,6 +348,6 @@ def _check_ports(file: ClusterFile) -> None:
                 probe.bind((file.listen or seat.host, seat.port))
             except OSError as error:
                 raise SpecError(
-                    f"{seat.node} cannot listen at {seat.address}: {error.strerror}; "
-                    f"end what listens there, or choose another address in {file.path}"
+                    f"{seat.node} cannot listen at {seat.address}: {error.strerror}; stop the process using "
+                    f"that port, or choose another address in {file.path}"
                 ) from error

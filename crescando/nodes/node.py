@@ -90,7 +90,10 @@ class Node:
         compiles: bool = True,
     ) -> None:
         if incarnation < 1 or (incarnation == 1 and not seat.is_founding):
-            raise SpecError(f"{seat.node} cannot begin with the cluster as life {incarnation}")
+            raise SpecError(
+                f"{seat.node} cannot start as incarnation {incarnation}; founding members start at 1, and "
+                "standbys must join later (omit --found)"
+            )
         self.file = file
         self.me = ProcessId(seat.role, seat.node, incarnation)
         self.ended = threading.Event()
@@ -137,7 +140,7 @@ class Node:
                 f"{self._seat.node} cannot listen at {self._seat.address}: {words_of(error)}"
             ) from error
         except TimeoutError:
-            raise DeadlineError(f"{self._seat.node} does not listen after {LISTEN_S} s") from None
+            raise DeadlineError(f"{self._seat.node} did not start listening within {LISTEN_S} s") from None
         self._beginning = self._run(self._begin())
 
     async def _listen(self) -> None:
@@ -197,8 +200,12 @@ class Node:
             time.sleep(LOOK_S)
         if self.ended.is_set():
             raise CrescandoError(f"{self.me} has stopped: {self.reason}")
-        why = "no majority of routers answers" if self._beginning.done() else "it waits for others"
-        raise DeadlineError(f"{self.me} takes no part after {timeout_s:.0f} s; {why}")
+        why = (
+            "cannot reach a majority of the routers"
+            if self._beginning.done()
+            else "still waiting for other nodes"
+        )
+        raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
 
     @property
     def reason(self) -> str:
@@ -231,27 +238,27 @@ class Node:
     async def _present_routers(self) -> tuple[ProcessId, ...]:
         """Find a router that runs, and give the members as it knows them."""
         others = [s.process for s in self.file.seats if s.role == "router" and s.node != self.me.node]
-        patience = _Patience(f"{self.me} waits for a router of the cluster that it is to join")
+        patience = _Patience(f"{self.me} is waiting for a router in order to join the cluster")
         while True:
             for other in others:
                 told = await self._asking.ask(node_of(other.node))
                 if told is not None and any(host.is_ready for host in told.hosts) and told.routers:
                     return told.routers
-            patience.wait("none answers; a process that begins with its cluster is started as its first life")
+            patience.wait("no router is responding; to start a new cluster, use --found")
             await asyncio.sleep(ASK_S)
 
     async def _routers_are_there(self) -> None:
         """Begin together: who starts last must not have been removed for its silence by then."""
         await self._have_been_there(
             [seat for seat in self.file.seats if seat.is_founding and seat.role == "router"],
-            f"{self.me} waits for the routers with which it is to begin",
+            f"{self.me} is waiting for the other founding routers",
             limit_s=FOUNDING_S,
         )
 
     async def _everybody_has_been_there(self) -> None:
         await self._have_been_there(
             [seat for seat in self.file.seats if seat.is_founding and seat.role in ("storage", "super")],
-            f"{self.me} waits for those it is to look after",
+            f"{self.me} is waiting for the processes it supervises",
         )
 
     async def _have_been_there(self, seats: list[Seat], what: str, limit_s: float = math.inf) -> None:
@@ -268,7 +275,7 @@ class Node:
             ]
             if missing and time.monotonic() > end_s:
                 names = ", ".join(f"{seat.node} at {seat.address}" for seat in missing)
-                logger.warning("%s begins without %s, which may join later", self.me, names)
+                logger.warning("%s is starting without %s, which may join later", self.me, names)
                 return
             if missing:
                 patience.wait(", ".join(f"{seat.node} at {seat.address}" for seat in missing))
@@ -283,7 +290,7 @@ class Node:
             try:
                 self._book.learn(places_of(read_cluster_file(self.file.path).seats))
             except SpecError as error:
-                logger.error("the addresses stay as they were: %s", error)
+                logger.error("could not reload the cluster file, keeping the current addresses: %s", error)
             found = self._book.locate(process)
         return found
 

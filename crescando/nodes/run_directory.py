@@ -104,11 +104,13 @@ def take(folder: Path, name: str) -> IO[str]:
 
 
 def _runs_already(name: str) -> SpecError:
-    return SpecError(f"the cluster {name!r} runs already; end it with: crescando down")
+    return SpecError(f"the cluster {name!r} is already running; stop it with: crescando down")
 
 
 def _not_writable(folder: Path, error: OSError) -> SpecError:
-    return SpecError(f"{folder} cannot be written: {error.strerror}; start the cluster in a folder of yours")
+    return SpecError(
+        f"{folder} cannot be written: {error.strerror}; start the cluster from a writable directory"
+    )
 
 
 def write_record(folder: Path, record: Running) -> None:
@@ -154,7 +156,7 @@ def find_running(name: str | None = None, *, folder: Path = FOLDER) -> Running |
                 found.append(running)
     if len(found) > 1:
         names = ", ".join(running.name for running in found)
-        raise SpecError(f"several clusters run here: {names}; say which with -f FILE")
+        raise SpecError(f"several clusters are running in this directory: {names}; select one with -f FILE")
     return found[0] if found else None
 
 
@@ -173,8 +175,8 @@ def end_running(running: Running, timeout_s: float = 3 * END_S, *, folder: Path 
     while is_held(folder / running.name):
         if time.monotonic() > deadline_s:
             raise DeadlineError(
-                f"the launcher, process {running.pid}, has not ended within {timeout_s:.0f} s; kill it: "
-                "its nodes end by themselves"
+                f"the launcher (PID {running.pid}) did not exit within {timeout_s:.0f} s; kill it, and its "
+                "nodes will stop automatically"
             )
         time.sleep(LOOK_S)
     # Nothing is left but the end of its interpreter.

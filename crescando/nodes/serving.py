@@ -80,7 +80,7 @@ class Server:
         CredentialsError
             If the certificate does not name every process.
         """
-        host, port = parse_address(address, "the address to serve at", may_be_free=True)
+        host, port = parse_address(address, "the listen address", may_be_free=True)
 
         async def begin() -> None:
             far = self._far = SocketTransport(

@@ -1,9 +1,8 @@
-"""The contract of a transport: quasi-reliable FIFO channels between named processes.
+"""The transport interface: quasi-reliable FIFO channels between named processes.
 
-If neither end fails, what is sent on a channel arrives, once and in order (RB13
-§5.2). One channel's life is one *session*: when it ends, each end is told
-exactly once, and whatever was on its way may be lost. Nothing is carried over
-to the next session; the cores state their watermarks anew.
+If neither end fails, messages arrive exactly once and in order. When a connection closes, each end is
+notified exactly once and messages in flight may be lost. No state carries over to the next connection;
+the state machines exchange their watermarks again.
 """
 
 from __future__ import annotations
@@ -19,27 +18,26 @@ import numpy as np
 from crescando.types import ProcessId
 
 Decode = Callable[[bytes | memoryview], Any]
-"""Gives the message in some bytes; copies what it keeps, and raises `RemoteProtocolError`."""
+"""Decodes one message, copying any bytes it retains; raises `RemoteProtocolError` on invalid input."""
 
 Codec = tuple[Callable[[Any], bytes], Callable[[ProcessId, ProcessId, str], Decode | None]]
-"""An encoder, and what gives the decoder of a sender's messages to a receiver.
+"""An encoder, and a function that returns the decoder for a sender and a receiver.
 
-None if the two have nothing to say to one another: they get no session. The third argument says why the
-sender may not administer the cluster; it is empty if it may.
+The function returns None if the two may not communicate, and the connection is refused. Its third argument
+is the reason the sender may not administer the cluster, or an empty string if it may.
 """
 
 QUEUE_BYTES = 64 << 20
-"""What may be on its way in one direction of a session: more than any credit lets a core send."""
+"""Limit on bytes in flight in one direction of a connection; larger than any flow-control window."""
 
 MESSAGE_BYTES = 128
-"""What a message weighs beside what it carries; about."""
+"""Approximate per-message overhead in bytes."""
 
 
 def weight_of(message: Any) -> int:
-    """Give about how many bytes a message takes while it is on its way.
+    """Estimate the size in bytes of a message in flight.
 
-    A message states what it carries as ``n_bytes``; of one that does not, the
-    parts are weighed.
+    Uses the message's ``n_bytes`` attribute if it has one, and otherwise sums its fields.
     """
     kind = type(message)
     known = _LARGE.get(kind)
@@ -98,50 +96,50 @@ def _weight_of_parts(value: Any) -> int:
 
 
 class Channel(ABC):
-    """One end of a session with `peer`, whose identity is known for certain."""
+    """One end of a connection to the authenticated process ``peer``."""
 
     peer: ProcessId
 
     @abstractmethod
     def send(self, message: Any) -> None:
-        """Send an immutable message, at the latest with `Transport.flush`; on a closed channel it is dropped.
+        """Send an immutable message, no later than the next `Transport.flush`.
 
-        A channel holds a bounded amount. A receiver that does not keep up has
-        its session closed rather than filling the sender's memory.
+        A closed channel drops the message. The send queue is bounded: if the receiver falls too far
+        behind, the connection is closed.
         """
 
     @abstractmethod
     def close(self) -> None:
-        """End the session; both ends are told."""
+        """Close the connection and notify both ends."""
 
 
 class Endpoint(Protocol):
-    """What a process tells its transport to call."""
+    """The callbacks through which a transport notifies a process."""
 
     def opened(self, channel: Channel) -> None:
-        """Take a new session, whichever side asked for it."""
+        """Handle a new connection, initiated by either side."""
         ...
 
     def received(self, channel: Channel, message: Any) -> None:
-        """Take a message."""
+        """Handle one message."""
         ...
 
     def received_all(self, arrived: Iterable[tuple[Channel, Any]]) -> None:
-        """Take all that has arrived, in order, of sessions that are open: the moment to answer it."""
+        """Handle a batch of messages from open connections, in arrival order."""
         for channel, message in arrived:
             self.received(channel, message)
 
     def closed(self, channel: Channel) -> None:
-        """Learn that a session has ended; told once."""
+        """Handle the end of a connection; called once per connection."""
         ...
 
     def refused(self, peer: ProcessId) -> None:
-        """Learn that a session asked for cannot be had now."""
+        """Handle a failed connection attempt."""
         ...
 
 
 class Transport(ABC):
-    """Carries the sessions of the processes attached to it."""
+    """Manages the connections of the processes attached to it."""
 
     @abstractmethod
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
@@ -150,19 +148,19 @@ class Transport(ABC):
         Raises
         ------
         ValueError
-            If this very process is attached already.
+            If the process is already attached.
         """
 
     @abstractmethod
     def detach(self, process: ProcessId) -> None:
-        """Make a process unreachable: its sessions end without a word to itself."""
+        """Make a process unreachable and close its connections, notifying only its peers."""
 
     @abstractmethod
     def connect(self, process: ProcessId, peer: ProcessId) -> None:
-        """Ask for a session; the answer is `opened` or `refused`.
+        """Request a connection; the result is `Endpoint.opened` or `Endpoint.refused`.
 
-        Harmless if there is one already.
+        Safe to call if a connection already exists.
         """
 
     def flush(self) -> None:  # noqa: B027  # Most transports have nothing to do.
-        """Hand over what was sent; a driver says so at the end of each turn, and until then it may wait."""
+        """Transmit buffered messages; the driver calls this at the end of each iteration."""

@@ -27,55 +27,55 @@ class Cause(NamedTuple):
 PEER_CLOSED = Cause("the peer closed the connection")
 
 CLOSED_IN_HANDSHAKE = Cause(
-    "the peer closed the connection within the TLS handshake; if it always does, its port does not speak TLS"
+    "the peer closed the connection during the TLS handshake; if this persists, check that its port uses TLS"
 )
 
 _VERIFY = {
-    2: "its certificate's issuer is not among the authorities this process trusts",
-    3: "there is no revocation list of its issuer; give one, or turn the check off",
+    2: "its certificate was not issued by a trusted CA",
+    3: "there is no revocation list for its issuer; provide one, or disable revocation checking",
     9: "its certificate is not valid yet; compare the clocks of the two hosts",
     10: "its certificate has expired; renew it with `crescando certs rotate`",
     11: "the revocation list is not valid yet; compare the clocks of the two hosts",
     12: "the revocation list has expired; fetch a new one",
-    18: "its certificate is signed by itself and not by an authority this process trusts",
-    19: "its certificate's issuer is not among the authorities this process trusts",
-    20: "its certificate's issuer is not among the authorities this process trusts",
-    21: "its certificate's issuer is not among the authorities this process trusts",
+    18: "its certificate is self-signed, not issued by a trusted CA",
+    19: "its certificate was not issued by a trusted CA",
+    20: "its certificate was not issued by a trusted CA",
+    21: "its certificate was not issued by a trusted CA",
     23: "its certificate is revoked",
-    24: "its certificate's issuer is no authority",
+    24: "its certificate's issuer is not a CA",
     26: "its certificate may not be used for this side of a connection",
-    79: "its certificate's issuer is no authority",
+    79: "its certificate's issuer is not a CA",
 }
 """By OpenSSL's number of the fault; `X509_V_ERR_…`."""
 
 _ALERTS = {
-    "CERTIFICATE_REQUIRED": "the peer demands a certificate and this process showed none",
-    "CERTIFICATE_EXPIRED": "the peer holds this process's certificate for expired; renew it with "
+    "CERTIFICATE_REQUIRED": "the peer requires a certificate and this process presented none",
+    "CERTIFICATE_EXPIRED": "the peer reports this process's certificate as expired; renew it with "
     "`crescando certs rotate`, and compare the clocks of the two hosts",
-    "CERTIFICATE_REVOKED": "the peer knows that this process's certificate is revoked; issue a new one",
+    "CERTIFICATE_REVOKED": "the peer reports that this process's certificate is revoked; issue a new one",
     "CERTIFICATE_UNKNOWN": "the peer does not accept this process's certificate",
     "UNSUPPORTED_CERTIFICATE": "this process's certificate may not be used for this side of a connection",
-    "BAD_CERTIFICATE": "the peer holds this process's certificate for invalid; compare the clocks of the "
-    "two hosts, and check it with `crescando certs check`",
-    "UNKNOWN_CA": "the peer does not trust the authority that issued this process's certificate",
-    "PROTOCOL_VERSION": "the peer speaks no TLS 1.3",
-    "HANDSHAKE_FAILURE": "the peer shares no way of encryption with this process",
-    "DECRYPT_ERROR": "this process's key does not belong to its certificate",
-    "NO_APPLICATION_PROTOCOL": "the peer does not speak crescando's protocol",
+    "BAD_CERTIFICATE": "the peer reports this process's certificate as invalid; compare the clocks of the "
+    "two hosts, and run `crescando certs check`",
+    "UNKNOWN_CA": "the peer does not trust the CA that issued this process's certificate",
+    "PROTOCOL_VERSION": "the peer does not support TLS 1.3",
+    "HANDSHAKE_FAILURE": "the peer has no cipher suite in common with this process",
+    "DECRYPT_ERROR": "this process's key does not match its certificate",
+    "NO_APPLICATION_PROTOCOL": "the peer does not use the crescando protocol",
 }
 """By the alert's name, as OpenSSL has it behind ``ALERT_``."""
 
 _SPOKEN = {
-    b"\x16\x03": "TLS is spoken to a plain port: one side has certificates and the other has none",
-    b"\x15\x03": "a TLS port answers: one side has certificates and the other has none",
-    b"GET ": "HTTP is spoken to this port",
-    b"POST": "HTTP is spoken to this port",
-    b"PUT ": "HTTP is spoken to this port",
-    b"HEAD": "HTTP is spoken to this port",
-    b"OPTI": "HTTP is spoken to this port",
-    b"PRI ": "HTTP/2 is spoken to this port",
-    b"SSH-": "SSH is spoken to this port",
-    MAGIC_BYTES: "TLS is spoken on one side only: one has certificates and the other has none",
+    b"\x16\x03": "received TLS on a plaintext port; configure certificates on both sides",
+    b"\x15\x03": "connected to a TLS port without TLS; configure certificates on both sides",
+    b"GET ": "received HTTP instead of the crescando protocol",
+    b"POST": "received HTTP instead of the crescando protocol",
+    b"PUT ": "received HTTP instead of the crescando protocol",
+    b"HEAD": "received HTTP instead of the crescando protocol",
+    b"OPTI": "received HTTP instead of the crescando protocol",
+    b"PRI ": "received HTTP/2 instead of the crescando protocol",
+    b"SSH-": "received SSH instead of the crescando protocol",
+    MAGIC_BYTES: "only one side uses TLS; configure certificates on both sides",
 }
 """By what a stream begins with that is not what was expected."""
 
@@ -107,16 +107,16 @@ def cause_of(error: ssl.SSLError, first: bytes) -> Cause:
     """
     if isinstance(error, ssl.SSLCertVerificationError):
         text = _VERIFY.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
-        return Cause(f"the peer is refused: {text}", is_permanent=True)
+        return Cause(f"peer rejected: {text}", is_permanent=True)
     reason = error.reason or ""
     if reason == "PEER_DID_NOT_RETURN_A_CERTIFICATE":
-        return Cause("the peer is refused: it showed no certificate", is_permanent=True)
+        return Cause("peer rejected: it presented no certificate", is_permanent=True)
     if reason == "UNSUPPORTED_PROTOCOL":
-        return Cause("the peer is refused: it speaks no TLS 1.3", is_permanent=True)
+        return Cause("peer rejected: it does not support TLS 1.3", is_permanent=True)
     _, is_alert, alert = reason.partition("ALERT_")
     if is_alert and alert in _ALERTS:
         return Cause(f"the peer refused this process: {_ALERTS[alert]}", is_permanent=True)
     if first[:1] not in (b"\x15", b"\x16"):
         # TLS begins with a handshake or an alert, always.
-        return Cause(spoken(first) or "the other side does not speak TLS: is it the right port?", True)
-    return Cause(f"the TLS stream is broken: {reason or error}")
+        return Cause(spoken(first) or "the peer does not use TLS; check the port", True)
+    return Cause(f"TLS error: {reason or error}")

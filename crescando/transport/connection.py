@@ -167,12 +167,12 @@ class Connection(asyncio.Protocol):
         if not self._is_up:
             return
         if self._n_queued + self._n_left > self._queue_bytes_max and not self._has_room():
-            self.abort("the peer does not take what is sent")
+            self.abort("send queue overflow: the peer is not reading fast enough")
             return
         n_bytes = len(body)
         if n_bytes > self._n_longest:
             if n_bytes > self._sent_max:
-                self.abort(f"a frame of {n_bytes} bytes; peers take at most {self._sent_max}")
+                self.abort(f"cannot send a frame of {n_bytes} bytes; the limit is {self._sent_max}")
                 return
             self._n_longest = n_bytes
         if not self._queue:
@@ -322,7 +322,7 @@ class Connection(asyncio.Protocol):
         if self._tls is not None and self._tls.is_over:
             self.close(PEER_CLOSED.text)
         elif self._receive is None and self._n_strange > STRANGER_BYTES_MAX:
-            self.abort("the peer says much and not who it is")
+            self.abort("the peer sent too much data before authenticating")
 
     def _take(self, kind: FrameKind, body: Body) -> bool:
         if kind is _MESSAGE and self._receive is not None:

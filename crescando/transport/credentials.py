@@ -1,13 +1,14 @@
-"""What a process proves itself with, and whom it believes: files in, TLS contexts out.
+"""TLS contexts built from certificate files.
 
-One file holds a process's key, its certificate and the authorities it trusts
-(`crescando certs` writes such files). Contexts are built whole, looked at, and
-tried on each other before anything uses them; a file that changed replaces
-them without a restart, and one that is unusable replaces nothing.
+One file, as written by ``crescando certs``, contains a process's key, its certificate and the trusted
+certificate authorities (CAs). Contexts are validated with a trial handshake before use. A changed file
+takes effect without a restart; an unusable file leaves the current contexts in place.
 
-Rules of the file: TLS 1.3, both sides verified, no resumption: whoever comes
-back is verified anew. A key that others may read is no key. Nothing of a key is
-ever in a message.
+Invariants:
+
+- Connections use mutual TLS 1.3 without resumption, so every reconnect is verified again.
+- A private key that other users can read is rejected.
+- Key material never appears in a message.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _FLIGHTS = 4
 
 @dataclass(frozen=True, slots=True)
 class Tls:
-    """The contexts of the two sides of a connection, and the certificate that both show."""
+    """The server and client TLS contexts, and the certificate that both present."""
 
     server: ssl.SSLContext
     client: ssl.SSLContext
@@ -47,43 +48,42 @@ class Tls:
 
 
 class Credentials(Protocol):
-    """What a transport needs to know of certificates."""
+    """The source of a transport's TLS contexts and deny-list."""
 
     @property
     def tls(self) -> Tls:
-        """What new connections use."""
+        """The TLS contexts for new connections."""
         ...
 
     def refresh(self) -> bool:
-        """Look whether there is something newer; True if there is."""
+        """Reload the credentials; return True if they changed."""
         ...
 
     def denial_of(self, certificate: Certificate) -> str:
-        """Say why the holder of a verified certificate is denied all the same; empty if it is not."""
+        """Return the reason a verified certificate is denied, or an empty string if it is allowed."""
         ...
 
 
 class FileCredentials(Credentials):
-    """Credentials kept in files, read again when these change.
+    """Credentials read from files and reloaded when the files change.
 
     Parameters
     ----------
     path : path
-        A PEM file with the key, its certificate, and the trusted authorities.
+        PEM file with the private key, its certificate and the trusted CA certificates.
     authorities : path, optional
-        The trusted authorities, if they are not in `path`.
+        Trusted CA certificates, if they are not in ``path``.
     revoked : path, optional
-        Certificate revocation lists (PEM), one of each authority. By default
-        ``revoked.pem`` beside `path`, while there is such a file.
+        Certificate revocation lists (PEM), one per CA. Defaults to ``revoked.pem`` in the directory
+        of ``path``, whenever that file exists.
     denied : path, optional
-        A text file of those denied whatever their certificate: a serial number
-        in hexadecimal, or ``role/node``, per line; ``#`` begins a comment. By
-        default ``denied.txt`` beside `path`, while there is such a file.
+        Deny-list with one hexadecimal serial number or ``role/node`` per line; ``#`` starts a comment.
+        Defaults to ``denied.txt`` in the directory of ``path``, whenever that file exists.
 
     Raises
     ------
     CredentialsError
-        If they cannot be used; it names the file, the fault and the mend.
+        If a file is unusable.
     """
 
     def __init__(
@@ -105,7 +105,7 @@ class FileCredentials(Credentials):
 
     @property
     def tls(self) -> Tls:
-        """What new connections use."""
+        """The TLS contexts for new connections."""
         return self._tls
 
     @property
@@ -114,7 +114,7 @@ class FileCredentials(Credentials):
         return self._tls.certificate
 
     def denial_of(self, certificate: Certificate) -> str:
-        """Say why the holder of a verified certificate is denied all the same; empty if it is not."""
+        """Return the reason a verified certificate is denied, or an empty string if it is allowed."""
         if certificate.serial.lstrip("0") in self._denied:
             return f"the certificate {certificate.serial} is on the deny-list"
         for identity in certificate.identities:
@@ -123,9 +123,9 @@ class FileCredentials(Credentials):
         return ""
 
     def refresh(self) -> bool:
-        """Read the files again if they changed; True if what they say is used from now on.
+        """Reload the files if they changed; return True if new credentials took effect.
 
-        What cannot be used is told in the log, once, and replaces nothing.
+        An unusable file is logged once, and the current credentials stay in use.
         """
         stamps = self._stamp()
         if stamps == self._stamps and not self._fault:
@@ -136,10 +136,10 @@ class FileCredentials(Credentials):
         except CredentialsError as error:
             if str(error) != self._fault:
                 self._fault = str(error)
-                logger.error("the certificate %s stays in use: %s", self.certificate.serial, error)
+                logger.error("reload failed, certificate %s stays in use: %s", self.certificate.serial, error)
             return False
         self._tls, self._denied, self._fault = tls, denied, ""
-        logger.info("the certificate %s is in use", self.certificate.serial)
+        logger.info("loaded certificate %s", self.certificate.serial)
         return True
 
     # Reading.
@@ -160,7 +160,7 @@ class FileCredentials(Credentials):
         certificate = _tried(server, client, self.path)
         if certificate.malformed or not certificate.identities:
             raise CredentialsError(
-                str(self.path), f"its certificate names no process: {certificate.malformed or 'no name'}"
+                str(self.path), f"the certificate names no process: {certificate.malformed or 'no name'}"
             )
         return Tls(server, client, certificate)
 
@@ -178,7 +178,9 @@ class FileCredentials(Credentials):
             context.load_cert_chain(self.path)
         except (ssl.SSLError, OSError) as error:
             raise CredentialsError(
-                str(self.path), f"it must hold a key, its certificate and the authorities: {_said(error)}"
+                str(self.path),
+                "the file must contain a private key, its certificate and the CA certificates: "
+                f"{_said(error)}",
             ) from error
         trusted = self._authorities
         try:
@@ -189,14 +191,16 @@ class FileCredentials(Credentials):
                 if authorities := _certificates_behind_the_first(self.path.read_text("ascii")):
                     context.load_verify_locations(cadata=authorities)
         except (ssl.SSLError, OSError, ValueError) as error:
-            raise CredentialsError(str(trusted), f"no authorities can be read: {_said(error)}") from error
+            raise CredentialsError(
+                str(trusted), f"cannot read the CA certificates: {_said(error)}"
+            ) from error
         revoked = self._list(self._revoked, REVOKED_FILE)
         if revoked is not None:
             try:
                 context.load_verify_locations(revoked)
             except (ssl.SSLError, OSError) as error:
                 raise CredentialsError(
-                    str(revoked), f"no revocation list can be read: {_said(error)}"
+                    str(revoked), f"cannot read the revocation list: {_said(error)}"
                 ) from error
             context.verify_flags |= ssl.VerifyFlags.VERIFY_CRL_CHECK_LEAF
         check_context(context, str(trusted))
@@ -218,7 +222,7 @@ class FileCredentials(Credentials):
         )
 
 
-def check_context(context: ssl.SSLContext, name: str = "a context") -> None:
+def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
     """See that a context does what mutual TLS 1.3 needs, however it was built.
 
     Raises
@@ -228,14 +232,14 @@ def check_context(context: ssl.SSLContext, name: str = "a context") -> None:
     """
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
     demands = {
-        "it must speak TLS 1.3 and nothing older": context.minimum_version == ssl.TLSVersion.TLSv1_3
+        "the TLS context must allow only TLS 1.3": context.minimum_version == ssl.TLSVersion.TLSv1_3
         and context.maximum_version in (ssl.TLSVersion.TLSv1_3, ssl.TLSVersion.MAXIMUM_SUPPORTED),
-        "it must demand a certificate of the peer": context.verify_mode == ssl.CERT_REQUIRED,
-        "it must not resume sessions": bool(context.options & ssl.OP_NO_TICKET)
+        "the TLS context must require a peer certificate": context.verify_mode == ssl.CERT_REQUIRED,
+        "the TLS context must not resume sessions": bool(context.options & ssl.OP_NO_TICKET)
         and (not is_server or context.num_tickets == 0),
-        "it must trust some authority": context.cert_store_stats()["x509_ca"] > 0,
+        "the TLS context must trust at least one CA": context.cert_store_stats()["x509_ca"] > 0,
         # Named by an environment variable, it would hold the secrets of every session.
-        "it must write no keys to a log": context.keylog_filename is None,
+        "the TLS context must not log keys": context.keylog_filename is None,
     }
     for demand, is_met in demands.items():
         if not is_met:
@@ -252,10 +256,12 @@ def _tried(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certif
             near.receive(far.outgoing())
         shown = certificate_of(near.ssl_object) if near.is_ready and far.is_ready else None
     except ssl.SSLError as error:
-        why = cause_of(error, b"\x16").text.removeprefix("the peer is refused: ")
-        raise CredentialsError(str(path), f"no peer would accept it: {why}") from error
+        why = cause_of(error, b"\x16").text.removeprefix("peer rejected: ")
+        raise CredentialsError(str(path), f"peers would reject this file: {why}") from error
     if shown is None or near.ssl_object.version() != "TLSv1.3":
-        raise CredentialsError(str(path), "this system's OpenSSL makes no TLS 1.3 session with it")
+        raise CredentialsError(
+            str(path), "this system's OpenSSL cannot establish a TLS 1.3 connection with this certificate"
+        )
     return shown
 
 
@@ -273,17 +279,21 @@ def check_private(path: Path) -> None:
     try:
         status = os.stat(path)
     except OSError as error:
-        raise CredentialsError(str(path), f"it cannot be read: {_said(error)}") from error
+        raise CredentialsError(str(path), f"the file cannot be read: {_said(error)}") from error
     mode = stat.S_IMODE(status.st_mode)
     forbidden = stat.S_IWGRP | stat.S_IROTH | stat.S_IWOTH | (stat.S_IRGRP if mode & stat.S_IWUSR else 0)
     if mode & forbidden:
         raise CredentialsError(
             str(path),
-            f"others may read the key in it (mode {mode:04o}); run: chmod 600 {path} "
-            "(or mount it with mode 0440)",
+            f"the private key is accessible to other users (mode {mode:04o}); run: chmod 600 {path} (or "
+            "mount it with mode 0440)",
         )
     if status.st_uid not in (os.geteuid(), 0):
-        raise CredentialsError(str(path), f"it belongs to another user (number {status.st_uid})")
+        raise CredentialsError(
+            str(path),
+            f"the file belongs to another user (UID {status.st_uid}); it must be owned by the current user "
+            "or root",
+        )
 
 
 _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"

@@ -121,7 +121,7 @@ class Framer:
                 return
             body = data[start:stop] if n_bytes < VIEW_BYTES else memoryview(data)[start:stop]
             if crc32(body, kind << 28 ^ n_bytes) != checksum:
-                raise RemoteProtocolError("a frame's checksum is wrong: it was changed on its way")
+                raise RemoteProtocolError("frame checksum mismatch: the data was corrupted in transit")
             if not take(kind, body):
                 return
             at = stop
@@ -151,14 +151,14 @@ class Framer:
     def _fault_of(self, begin: bytes, head: int, n_bytes: int) -> RemoteProtocolError:
         version, kind = head >> 32 & 0xFFFF, head >> 48
         if head & 0xFFFFFFFF != MAGIC:
-            return RemoteProtocolError(spoken(begin) or "not a frame of this protocol")
+            return RemoteProtocolError(spoken(begin) or "not a crescando protocol frame")
         if version != VERSION:
             return RemoteProtocolError(
-                f"frames of version {version}, but this process speaks {VERSION}: "
-                "bring both to one version of crescando"
+                f"received frame version {version}, expected {VERSION}; run the same crescando version on "
+                "both sides"
             )
         if head not in _KINDS:
-            return RemoteProtocolError(f"unknown kind of frame {kind}")
+            return RemoteProtocolError(f"unknown frame type {kind}")
         return RemoteProtocolError(
-            f"a frame of {n_bytes} bytes; at most {self.body_bytes_max} are taken of this peer"
+            f"a frame of {n_bytes} bytes exceeds the limit of {self.body_bytes_max} for this peer"
         )

@@ -112,16 +112,16 @@ class Places(Generic[C]):
         """
         if self._by_holder[holder] >= self._n_of_holder_max:
             return (
-                f"{self._n_of_holder_max} sessions with the certificate of {name} are here, and none may "
-                "have more: close stores that are not used, give each program a certificate of its own, "
-                "or raise sessions_of_certificate_max in [network] of the cluster file "
-                f"(half of the {self._n_clients_max} that all clients may have is the most)"
+                f"reached the limit of {self._n_of_holder_max} connections for the certificate of {name}; "
+                "close unused stores, give each program its own certificate, or raise "
+                "network.sessions_of_certificate_max in the cluster file (capped at half of the "
+                f"{self._n_clients_max} connections allowed for all clients)"
             )
         if is_client and self._n_clients >= self._n_clients_max:
             return (
-                f"{self._n_clients_max} sessions of clients are here, and may not be more: close stores "
-                "that are not used, or raise client_sessions_max in [network] of the cluster file "
-                f"(half of the {self._n_files} files that the process may have open, ulimit -n, is the most)"
+                f"reached the limit of {self._n_clients_max} client connections; close unused stores, or "
+                "raise network.client_sessions_max in the cluster file (capped at half of the "
+                f"{self._n_files} files that the process can open; see ulimit -n)"
             )
         return ""
 

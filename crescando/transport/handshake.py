@@ -51,41 +51,40 @@ CLIENT_BYTES_MIN = CLIENT_ROOM_BYTES + (16 << 20)
 
 @dataclass(frozen=True, slots=True)
 class SocketLimits:
-    """Bounds of one transport.
+    """Limits and timeouts of a socket transport: the ``[network]`` table of a cluster file.
 
     Parameters
     ----------
     message_bytes_max : int
-        The longest encoded message; a router's snapshot is the longest of all.
+        Maximum size of an encoded message. Router snapshots are the largest messages.
     client_bytes_max : int
-        The longest encoded message of a client; see `request_bytes`.
+        Maximum size of an encoded message from a client; see `request_bytes`.
     queue_bytes_max : int
-        Unsent bytes above which a session is closed instead of sent more; far
-        above what credits let a core send.
+        Unsent bytes above which a connection is closed. Must be well above the flow-control windows.
     handshake_s : float
-        How long a session may take to begin.
+        Timeout for establishing a connection.
     handshake_bytes_max : int
-        The longest frame before a session has begun.
-    half_open_max, half_open_of_address_max : int
-        Connections that have not become a session: in all, and from one address.
-        Above it the oldest one makes room, so that whoever is quick gets in.
+        Maximum frame size during the handshake.
+    half_open_max : int
+        Maximum number of incomplete handshakes. Above it, the oldest one from the address with the
+        most is dropped, so that responsive peers can still connect.
+    half_open_of_address_max : int
+        Maximum number of incomplete handshakes from one address.
     sessions_of_certificate_max : int
-        Sessions that the holder of one certificate may have here, and no more than half of
-        what all clients may have; one more is refused.
+        Maximum number of connections per certificate, capped at half of the limit for all clients.
+        Further connections are refused.
     client_sessions_max : int
-        Sessions that all clients may have here, and no more than use half of the files that
-        the process may have open.
+        Maximum number of client connections, capped at half of the process's open-file limit.
     idle_s : float
-        A session in which nothing comes for so long is over; peers that have
-        nothing to say answer a probe.
-    redial_s, redial_s_max : float
-        The longest pause before a peer is dialled anew, after the first loss and
-        in the end; the pause is drawn, so that not everybody comes at once.
+        A connection is closed after receiving nothing for this long. Idle peers reply to keepalives.
+    redial_s : float
+        Upper bound on the first reconnect delay. Delays are randomised to spread out reconnects.
+    redial_s_max : float
+        Upper bound on the reconnect delay after repeated failures.
     denied_s_max : float
-        The same for a peer that no trying again helps with; until the pause is
-        over, the answer is given without a dial.
+        Upper bound on the delay after a permanent refusal. Attempts during the delay fail immediately.
     refresh_s : float
-        How often the files of the credentials are looked at.
+        Interval between checks for changed certificate files.
     """
 
     message_bytes_max: int = 512 << 20
@@ -105,7 +104,7 @@ class SocketLimits:
 
     @property
     def request_bytes(self) -> int:
-        """How long one request of a client may be."""
+        """Maximum size of one client request, in bytes."""
         return self.client_bytes_max - CLIENT_ROOM_BYTES
 
 
@@ -186,8 +185,8 @@ def decode_word(kind: type[W], body: bytes) -> W:
             spoken = _SPEAKER.decode(body).protocol
             if spoken != PROTOCOL:
                 raise RemoteProtocolError(
-                    f"protocol {spoken} is spoken there and {PROTOCOL} here: "
-                    "bring both to one version of crescando"
+                    f"received protocol version {spoken}, expected {PROTOCOL}; run the same crescando "
+                    "version on both sides"
                 )
         word = _DECODERS[kind].decode(body)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:
@@ -196,7 +195,7 @@ def decode_word(kind: type[W], body: bytes) -> W:
     assert isinstance(word, kind)
     named = [value for field in kind.__struct_fields__ for value in _processes(getattr(word, field))]
     if not all(is_name(process.role) and is_name(process.node) for process in named):
-        raise RemoteProtocolError(f"malformed {kind.__name__.lower()}: a process has no proper name")
+        raise RemoteProtocolError(f"malformed {kind.__name__.lower()}: invalid process name")
     return word
 
 
@@ -221,5 +220,5 @@ def fault_of(peer: ProcessId, cluster: str, mine: str, certificate: Certificate 
         What it has proven; None without TLS.
     """
     if cluster != mine:
-        return f"{peer} is of the cluster {cluster!r:.100} and this process of {mine!r}"
+        return f"{peer} belongs to cluster {cluster!r:.100}, not {mine!r}"
     return "" if certificate is None else certificate.fault_of(cluster, peer)

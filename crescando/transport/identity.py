@@ -82,14 +82,14 @@ class Certificate:
         """Say why this is not the certificate of a process; empty if it is."""
         wanted = Identity(cluster, process.role, process.node)
         if self.malformed:
-            return f"a certificate must not name {self.malformed[0]!r:.200}, which is no process"
+            return f"the certificate contains an invalid process name: {self.malformed[0]!r:.200}"
         if wanted in self.identities:
             return ""
         if not self.identities:
             return f"the certificate {self.serial} names no process; it must name {wanted}"
         names = ", ".join(sorted(map(str, self.identities)))
         if all(identity.cluster != cluster for identity in self.identities):
-            return f"the certificate is of another cluster: it names {names}, not {wanted}"
+            return f"the certificate belongs to another cluster: it names {names}, not {wanted}"
         return f"the certificate names {names}, not {wanted}"
 
     def right_fault_of(self, cluster: str, process: ProcessId) -> str:
@@ -100,9 +100,8 @@ class Certificate:
         if process.role != "client" or Identity(cluster, ADMINISTRATOR, process.node) in self.identities:
             return ""
         return (
-            f"the certificate {self.serial} of client/{process.node} gives no right to administer "
-            f"the cluster {cluster!r}; one that does is made by: "
-            f"crescando certs issue --admin client/{process.node}"
+            f"the certificate {self.serial} of client/{process.node} lacks the privilege to administer the "
+            f"cluster {cluster!r}; run: crescando certs issue --admin client/{process.node}"
         )
 
 

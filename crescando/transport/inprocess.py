@@ -142,7 +142,7 @@ class InProcessHub(Transport):
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
         if process in self._inboxes:
-            raise ValueError(f"{process} is attached already")
+            raise ValueError(f"{process} is already attached")
         self._inboxes[process] = _Inbox(endpoint, self.scheduler)
         self._channels[process] = {}
 

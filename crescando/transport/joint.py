@@ -58,7 +58,7 @@ class JointTransport(Transport):
             self._attach_far(process, endpoint)
         except CredentialsError as error:
             # It is of use to those inside all the same.
-            logger.error("%s cannot be reached from outside: %s", process, error)
+            logger.error("%s is not reachable by remote clients: %s", process, error)
 
     def detach(self, process: ProcessId) -> None:
         self._near.detach(process)

@@ -208,7 +208,7 @@ class SimulatedNetwork(Transport):
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
         if process in self._endpoints:
-            raise ValueError(f"{process} is attached already")
+            raise ValueError(f"{process} is already attached")
         self._endpoints[process] = endpoint
         self._channels[process] = {}
 

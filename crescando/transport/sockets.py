@@ -117,7 +117,9 @@ class SocketTransport(Transport):
         self._gate: Gate[Connection] = Gate(
             min(self.limits.half_open_max, files_max() // HALF_OPEN_PART),
             self.limits.half_open_of_address_max,
-            lambda connection: connection.abort("it made room for others that have proven nothing yet"),
+            lambda connection: connection.abort(
+                "dropped because too many connections are waiting to authenticate"
+            ),
         )
         self._places: Places[Connection] = Places(self.limits, files_max())
         self._redials = Redials(self.limits, self._rng)
@@ -137,7 +139,9 @@ class SocketTransport(Transport):
             identities = credentials.tls.certificate.identities
             if all(identity.cluster != cluster for identity in identities):
                 names = ", ".join(sorted(map(str, identities)))
-                raise CredentialsError("the certificate", f"it names {names}, and the cluster is {cluster!r}")
+                raise CredentialsError(
+                    "the certificate", f"issued for {names}, but the cluster is {cluster!r}"
+                )
 
     @property
     def certificate_serial(self) -> str:
@@ -173,7 +177,7 @@ class SocketTransport(Transport):
                 await self._reach(link, address)
                 return await link.question
         except TimeoutError:
-            raise SessionRefusedError(said(address), "no answer in time", False) from None
+            raise SessionRefusedError(said(address), "timed out waiting for a response", False) from None
         except OSError as error:
             raise SessionRefusedError(said(address), words_of(error), False) from error
         except RemoteProtocolError as error:
@@ -212,7 +216,7 @@ class SocketTransport(Transport):
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
         if process in self._endpoints:
-            raise ValueError(f"{process} is attached already")
+            raise ValueError(f"{process} is already attached")
         if self._credentials is not None:
             fault = self._credentials.tls.certificate.fault_of(self.cluster, process)
             if fault:
@@ -235,7 +239,9 @@ class SocketTransport(Transport):
         if self._redials.is_denied(peer, self._loop.time()):
             self._loop.call_soon(self._tell_refused, pair)
             return
-        timer = self._loop.call_later(self.limits.handshake_s, self._refuse, pair, Cause("no answer in time"))
+        timer = self._loop.call_later(
+            self.limits.handshake_s, self._refuse, pair, Cause("timed out waiting for a response")
+        )
         dial = self._dials[pair] = Dial(None, timer)
         if pair not in self._welcomed:
             dial.task = self._loop.create_task(self._dial(pair, dial))
@@ -246,7 +252,7 @@ class SocketTransport(Transport):
             await asyncio.sleep(pause_s)
         address = self._locate(pair[1])
         if address is None:
-            self._refuse(pair, Cause("nobody knows where it is"))
+            self._refuse(pair, Cause("the peer's address is unknown"))
             return
         self._n_attempts += 1
         link = dial.link = Link(pair, self._n_attempts)
@@ -270,7 +276,7 @@ class SocketTransport(Transport):
             self._redials.fail(pair[1], cause, self._loop.time())
             # Of the others the core that asked makes what it likes; this one somebody must mend.
             level = logging.WARNING if cause.is_permanent else logging.DEBUG
-            logger.log(level, "no session of %s with %s: %s", *pair, cause.text)
+            logger.log(level, "%s could not connect to %s: %s", *pair, cause.text)
             self._tell_refused(pair)
 
     def _tell_refused(self, pair: Pair) -> None:
@@ -285,7 +291,7 @@ class SocketTransport(Transport):
             return False
         dial.timer.cancel()
         if dial.link is not None and dial.link.is_connected:
-            dial.link.connection.close("the dial was given up")
+            dial.link.connection.close("the connection attempt was cancelled")
         elif dial.task is not None:
             dial.task.cancel()
         return True
@@ -296,7 +302,7 @@ class SocketTransport(Transport):
         link = Link(None, 0)
         connection = self._connection(link)
         link.timer = self._loop.call_later(
-            self.limits.handshake_s, connection.abort, "no session began in time"
+            self.limits.handshake_s, connection.abort, "the handshake timed out"
         )
         return connection
 
@@ -342,9 +348,9 @@ class SocketTransport(Transport):
         ssl_object = link.connection.ssl_object
         certificate = link.certificate = certificate_of(ssl_object)
         if certificate is None:
-            return "the peer showed no certificate"
+            return "the peer presented no certificate"
         if ssl_object.selected_alpn_protocol() != PROTOCOL_NAME:
-            return "the peer does not speak crescando's protocol"
+            return "the peer does not use the crescando protocol"
         if all(identity.cluster != self.cluster for identity in certificate.identities):
             # Whose certificate it ought to be is known later; whose it cannot be, now.
             nobody = ProcessId("any", "process")
@@ -371,13 +377,13 @@ class SocketTransport(Transport):
             case FrameKind.CONFIRM if link.is_answered and link.pair is not None:
                 self._on_confirm(link, link.pair)
             case _:
-                raise RemoteProtocolError(f"a {kind.name.lower()} frame may not come now")
+                raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 
     def _on_sign(self, connection: Connection, kind: FrameKind) -> None:
         if kind is FrameKind.PROBE:
             self._say(connection, FrameKind.SIGN)
         elif kind is not FrameKind.SIGN:
-            raise RemoteProtocolError(f"a {kind.name.lower()} frame may not come now")
+            raise RemoteProtocolError(f"unexpected {kind.name.lower()} frame")
 
     def broken(self, connection: Connection, why: str) -> None:
         self._turn_down(self._links[connection], Refusal(why, is_permanent=True))
@@ -387,7 +393,7 @@ class SocketTransport(Transport):
         link.settle()
         if link.channel is not None:
             channel = link.channel
-            logger.info("the session of %s with %s is over: %s", channel.owner, channel.peer, cause.text)
+            logger.info("connection from %s to %s closed: %s", channel.owner, channel.peer, cause.text)
             self._forget(channel)
             if channel.endpoint is not None:
                 self._redials.fail(channel.peer, cause._replace(is_permanent=False), self._loop.time())
@@ -434,23 +440,25 @@ class SocketTransport(Transport):
         if not fault:
             decode = self._decoder_of(link, hello.sender, hello.receiver)
             if decode is None:
-                fault = f"a {hello.sender.role} has nothing to say to a {hello.receiver.role}"
+                fault = f"a {hello.sender.role} is not allowed to send messages to a {hello.receiver.role}"
         dial, earlier = self._dials.get(pair), self._welcomed.get(pair)
         if fault:
             self._turn_down(link, Refusal(fault, is_permanent=True))
         elif hello.receiver not in self._endpoints:
-            self._turn_down(link, Refusal(f"{hello.receiver} is not here"))
+            self._turn_down(link, Refusal(f"{hello.receiver} is not running at this address"))
         elif dial is not None and dial.link is not None and pair[0] < pair[1]:
-            self._turn_down(link, Refusal("it dials itself", is_crossed=True))
+            self._turn_down(
+                link, Refusal("a connection in the opposite direction is in progress", is_crossed=True)
+            )
         elif earlier is not None and earlier.attempt > hello.attempt:
-            self._turn_down(link, Refusal("a later dial is here already"))
+            self._turn_down(link, Refusal("a newer connection attempt is in progress"))
         elif full := self._fullness(link, pair):
             self._turn_down(link, Refusal(full))
         else:
             assert decode is not None
             if earlier is not None:
                 earlier.pair = None
-                earlier.connection.close("a later dial has come")
+                earlier.connection.close("superseded by a newer connection attempt")
             link.pair, link.attempt, link.decode = pair, hello.attempt, decode
             self._welcomed[pair] = link
             welcome = Welcome(PROTOCOL, self.cluster, hello.receiver)
@@ -485,10 +493,16 @@ class SocketTransport(Transport):
         decode = self._decoder_of(link, pair[1], pair[0])
         if (welcome.cluster, welcome.sender) != (self.cluster, pair[1]):
             self._turn_down(
-                link, Refusal(f"{welcome.sender} of {welcome.cluster!r:.100} answers for {pair[1]}", True)
+                link,
+                Refusal(
+                    f"{welcome.sender} of cluster {welcome.cluster!r:.100} responded instead of {pair[1]}",
+                    True,
+                ),
             )
         elif decode is None:
-            self._turn_down(link, Refusal(f"a {pair[1].role} has nothing to say to a {pair[0].role}", True))
+            self._turn_down(
+                link, Refusal(f"a {pair[1].role} is not allowed to send messages to a {pair[0].role}", True)
+            )
         else:
             link.decode = decode
             dial = self._dials.pop(pair)
@@ -502,13 +516,13 @@ class SocketTransport(Transport):
             self._dials[link.dialled].link = link.pair = None
         reason = refusal.reason[:REASON_CHARACTERS_MAX]
         shown = reason if reason.isprintable() else ascii(reason)
-        link.connection.close(f"the peer refuses: {shown}", is_permanent=refusal.is_permanent)
+        link.connection.close(f"refused by the peer: {shown}", is_permanent=refusal.is_permanent)
 
     def _on_confirm(self, link: Link, pair: Pair) -> None:
         del self._welcomed[pair]
         if pair[0] not in self._endpoints:
             link.pair = None
-            link.connection.close("it is not here any more")
+            link.connection.close("the process is no longer running at this address")
             return
         self._give_up(pair)
         old = self._channels[pair[0]].get(pair[1])
@@ -541,7 +555,7 @@ class SocketTransport(Transport):
 
     def _on_who(self, link: Link, who: Who) -> None:
         if who.cluster != self.cluster:
-            fault = f"you ask for the cluster {who.cluster!r:.100}, and this is {self.cluster!r}"
+            fault = f"requested cluster {who.cluster!r:.100}, but this is cluster {self.cluster!r}"
             self._turn_down(link, Refusal(fault, is_permanent=True))
             return
         here = Here(PROTOCOL, self.cluster, tuple(sorted(self._endpoints)))

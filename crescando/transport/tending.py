@@ -124,10 +124,10 @@ class Tending:
     def _look_at(self, link: Link, now_s: float, today_s: float) -> None:
         connection = link.connection
         if today_s >= link.ends_s:
-            connection.close("the certificates that began it are over")
+            connection.close("the connection's certificate expired or was replaced")
         elif connection.is_heard:
             connection.is_heard, link.heard_s = False, now_s
         elif now_s - link.heard_s >= self._limits.idle_s:
-            connection.abort(f"nothing was heard for {self._limits.idle_s:g} s")
+            connection.abort(f"idle timeout: nothing received for {self._limits.idle_s:g} s")
         elif now_s - link.heard_s >= self._limits.idle_s / _LOOKS:
             self._probe(connection)

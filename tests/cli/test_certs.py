@@ -103,7 +103,7 @@ def test_check_tells_what_is_there_and_what_is_of_no_use(
     assert found["storage-aging.pem"]["fault"] == ""
     assert "has expired" in found["storage-dead.pem"]["fault"]
     assert "crescando certs rotate" in found["storage-dead.pem"]["fault"]
-    assert "holds no certificate" in found["broken.pem"]["fault"]
+    assert "cannot read a certificate" in found["broken.pem"]["fault"]
 
 
 def test_good_files_end_with_0_and_a_line_each(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -224,7 +224,7 @@ def test_a_change_of_authority_that_an_older_version_left_half_done_goes_on(fold
 def test_a_step_that_is_none_is_told_of(folder: Path) -> None:
     (folder / "rotation.txt").write_text("halfway")
 
-    with pytest.raises(CredentialsError, match=r"rotation\.txt: 'halfway' is no step"):
+    with pytest.raises(CredentialsError, match=r"rotation\.txt: 'halfway' is not a CA rotation step"):
         Authority(folder)
 
 
@@ -271,15 +271,15 @@ def test_a_file_is_made_anew_only_if_there_is_a_reason(folder: Path) -> None:
 @pytest.mark.parametrize(
     ("arguments", "text"),
     [
-        (["init"], "there is an authority already"),
-        (["init", "--cluster", "a/b", "--dir", "elsewhere"], "a cluster's name is of letters"),
+        (["init"], "a CA already exists"),
+        (["init", "--cluster", "a/b", "--dir", "elsewhere"], "a cluster name must consist of letters"),
         (["issue", "storage"], "role/node"),
         (["issue", "storage/"], "role/node"),
-        (["issue", "king/s0"], "a role of router, storage, super, client"),
+        (["issue", "king/s0"], "role is one of router, storage, super, client"),
         (["issue", "storage/../x"], "role/node"),
         (["issue", "storage/s0\n"], "role/node"),
-        (["issue", "storage/s0", "--days", "0"], "at least a little"),
-        (["issue", "storage/s0", "--days", "nan"], "at least a little"),
+        (["issue", "storage/s0", "--days", "0"], "must be greater than 0"),
+        (["issue", "storage/s0", "--days", "nan"], "must be greater than 0"),
         (["issue", "storage/s0", "--together", "nowhere/at/all.pem"], "cannot be written"),
         (["issue", "storage/s0", "--dir", "empty"], "crescando certs init"),
         (["rotate", "--dir", "empty"], "crescando certs init"),
@@ -308,7 +308,7 @@ def test_what_cannot_be_done_is_said_with_its_mend(
 def test_the_authoritys_own_files_are_not_overwritten(folder: Path) -> None:
     before = folder.joinpath("authority.key.pem").read_bytes()
 
-    with pytest.raises(CredentialsError, match="the authority's own file"):
+    with pytest.raises(CredentialsError, match="reserved for the CA"):
         Authority(folder).issue("storage/s0", path=folder / "authority.key.pem")
     assert folder.joinpath("authority.key.pem").read_bytes() == before
 
@@ -344,10 +344,10 @@ def test_a_file_gives_the_right_to_administer_if_it_is_told_to(
     assert faults("app").endswith("crescando certs issue --admin client/app")
     said(capsys, "rotate", "--dir", str(folder), "--all")
     assert faults("ops") == ""
-    assert "no right" in faults("app")
+    assert "lacks the privilege" in faults("app")
     capsys.readouterr()
     assert main(["certs", "issue", "--dir", str(folder), "--admin", "storage/s0"]) == 2
-    assert "'storage/s0': only a client is given the right to administer" in capsys.readouterr().err
+    assert "'storage/s0': only clients can have the administrator privilege" in capsys.readouterr().err
     assert not (folder / "storage-s0.pem").exists()
 
 

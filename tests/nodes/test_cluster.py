@@ -96,7 +96,7 @@ def test_clients_work_as_with_an_embedded_store(file: ClusterFile, folder: Path)
 
 def test_strangers_and_wrong_addresses_are_told_why(file: ClusterFile, folder: Path, tmp_path: Path) -> None:
     other = Authority.create(tmp_path / "others", cluster="test")
-    with pytest.raises(SessionRefusedError, match=r"127.0.0.1:\d+: .* not among the authorities"):
+    with pytest.raises(SessionRefusedError, match=r"127.0.0.1:\d+: .* not issued by a trusted CA"):
         crescando.connect(url(file), tls=other.issue("client/app"))
     elsewhere = Authority.create(tmp_path / "elsewhere", cluster="elsewhere")
     with pytest.raises(SessionRefusedError):
@@ -116,7 +116,7 @@ def test_the_same_cluster_is_not_started_twice(
     file: ClusterFile, folder: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["up"]) == 2
-    assert "runs already; end it with: crescando down" in capsys.readouterr().err
+    assert "is already running; stop it with: crescando down" in capsys.readouterr().err
 
     taken = folder / "other.toml"
     taken.write_text(file.path.read_text().replace("'test'", "'other'", 1))
@@ -238,9 +238,9 @@ def test_a_router_that_was_removed_stands_by_and_can_be_added(
     removed = next(member for member in members() if member != lead)
     node = removed.split("/")[1].split("#")[0]
     assert main(["routers", "remove"]) == 2
-    assert "remove which router" in capsys.readouterr().err
+    assert "routers remove requires a router name" in capsys.readouterr().err
     assert main(["routers", "remove", node]) == 0
-    assert f"{removed} is no member any more" in capsys.readouterr().out
+    assert f"{removed} is no longer a member" in capsys.readouterr().out
     assert len(members()) == 2
 
     # Its node is started again, as a later life, which stands by until somebody wants it.
@@ -256,7 +256,7 @@ def test_the_demo_runs_on_real_processes(
     with crescando.connect(url(file), tls=folder / "certs") as store:
         store.create_table("flights", like={"mine": [1]}, primary_key="mine")
         assert main(["demo", "--cluster", "--quick"]) == 2
-        assert "has a table 'flights', which the demo would take away" in capsys.readouterr().err
+        assert "table 'flights' already exists" in capsys.readouterr().err
         store.drop_table("flights")
 
     # Whether enough is in flight to kill anybody is the machine's matter; what is told must be right anyway.
@@ -283,7 +283,7 @@ def test_status_tells_of_a_node_that_hangs(file: ClusterFile, capsys: pytest.Cap
 
     told = json.loads(capsys.readouterr().out)
     faults = {node["node"]: node["fault"] for node in told["nodes"] if node["fault"]}
-    assert "does not answer" in faults["u2"]
+    assert "is not responding" in faults["u2"]
     assert not told["is_well"]
 
 
@@ -359,7 +359,7 @@ def test_a_node_that_cannot_begin_says_why(tmp_path: Path, capsys: pytest.Captur
     assert main(["up", "-f", str(file.path), "--node", "r9", "--found"]) == 2
     assert "has no process 'r9' (did you mean 'r1'?); it has r1, s1, u1" in capsys.readouterr().err
     assert main(["up", "-f", str(file.path), "--found"]) == 2
-    assert "--found goes with --node" in capsys.readouterr().err
+    assert "--found requires --node" in capsys.readouterr().err
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", file.seat("r1").port))
         taken.listen()

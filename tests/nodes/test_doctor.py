@@ -57,8 +57,8 @@ def test_shapes_that_survive_nothing_are_warned_of(tmp_path: Path) -> None:
 
     told = texts(found(file, "cluster"))
     assert "4 routers tolerate no more failures than 3" in told
-    assert "with 1 supers no failure of one is survived" in told
-    assert "each row is kept once" in told
+    assert "supers.count = 1 tolerates no failure" in told
+    assert "rows are not replicated" in told
     (fault,) = found(file, "certificates")
     assert (fault.grade, fault.mend) == ("fault", "run: crescando certs init --dir nowhere")
 
@@ -71,7 +71,7 @@ def test_certificates_that_are_of_no_use_are_told_with_the_command_that_mends_th
     authority.issue("super/u1", "node/u1").chmod(0o644)
 
     told = texts(found(file, "certificates"))
-    assert "names router/r1\n" in told
+    assert "is valid only for router/r1\n" in told
     assert f"--together {file.certificates / 'router-r1.pem'} router/r1 node/r1" in told
     assert "storage-s1.pem expires at" in told
     assert "crescando certs rotate" in told
@@ -82,7 +82,7 @@ def test_certificates_that_are_of_no_use_are_told_with_the_command_that_mends_th
     (file.certificates / "router-r1.pem").unlink()
     (file.certificates / "client-admin.pem").unlink()
     assert "router-r1.pem is missing" in texts(found(file, "certificates"))
-    assert "they cannot be asked" in texts(found(file, "nodes"))
+    assert "cannot query the nodes" in texts(found(file, "nodes"))
 
 
 def test_few_files_and_an_old_java_are_warned_of(
@@ -96,13 +96,13 @@ def test_few_files_and_an_old_java_are_warned_of(
     java = tmp_path / "bin" / "java"
     java.parent.mkdir()
     monkeypatch.setenv("JAVA_HOME", str(tmp_path))
-    assert "there is no" in texts(found(file, "Java"))
+    assert "does not exist" in texts(found(file, "Java"))
     for version, grade in (("1.8.0_392", "warning"), ("11.0.2", "warning"), ("21.0.1", "good")):
         java.write_text(f"#!/bin/sh\necho 'openjdk version \"{version}\"' >&2\n")
         java.chmod(0o755)
         assert [finding.grade for finding in found(file, "Java")] == [grade]
     java.write_text("#!/bin/sh\necho hello\n")
-    assert "does not say its version" in texts(found(file, "Java"))
+    assert "did not report its version" in texts(found(file, "Java"))
 
 
 def test_nodes_of_other_versions_and_with_other_clocks_are_named(
@@ -159,7 +159,7 @@ def test_every_node_that_is_not_well_is_told_with_what_mends_it(
     assert sorted(faults) == ["r1", "s1", "s2", "s3"]
     assert f"crescando up -f {file.path} --node s1" in faults["s1"]
     assert "start them" in faults["s2"]
-    assert "later life" in faults["s3"]
+    assert "new incarnation" in faults["s3"]
     assert "majority of the routers" in faults["r1"]
 
 
@@ -177,5 +177,5 @@ def test_what_lies_on_other_hosts_is_no_fault_of_this_one(tmp_path: Path) -> Non
     findings = examine(file, client="admin")
 
     assert [finding for finding in findings if finding.grade == "fault"] == []
-    assert "the files of s1 are not here" in texts(list(findings))
-    assert "2 of 2 ports are free here" in texts(list(findings))
+    assert "nodes on other hosts: s1" in texts(list(findings))
+    assert "2 of 2 ports are free on this host" in texts(list(findings))

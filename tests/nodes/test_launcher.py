@@ -80,7 +80,7 @@ def test_a_node_whose_certificate_is_gone_is_tried_again_later(file: ClusterFile
     launcher._start_again()
 
     assert len(told) == 1
-    assert "s1 cannot be started again yet" in told[0]
+    assert "s1 cannot be restarted yet" in told[0]
     assert launcher._children == {}
 
 
@@ -91,7 +91,7 @@ def test_ctrl_c_leaves_nothing(file: ClusterFile, tmp_path: Path) -> None:
     output, _ = launcher.communicate(timeout=PATIENCE_S)
 
     assert launcher.returncode == 0
-    assert output.endswith("the cluster 'test' has ended\n")
+    assert output.endswith("the cluster 'test' has stopped\n")
     assert left_of(running, file) == []
     assert sorted(os.listdir(tmp_path)) == ["certs", "cluster.toml"]
 
@@ -160,7 +160,7 @@ def test_neither_a_full_disk_nor_a_terminal_that_is_gone_ends_a_cluster(file: Cl
         os.kill(running.nodes["s1"], signal.SIGKILL)
         launcher.watch(lambda: "s1" in launcher._children and launcher._children["s1"].incarnation == 2)
 
-    assert any("s1 has ended: killed by signal 9" in line for line in told)
+    assert any("s1 exited: killed by signal 9" in line for line in told)
     assert any("cannot be written: Is a directory" in line for line in told)
     assert not launcher.folder.exists()
 
@@ -258,7 +258,7 @@ def test_what_goes_against_each_other_is_refused(
     file: ClusterFile, capsys: pytest.CaptureFixture[str]
 ) -> None:
     assert main(["up", "-d", "--node", "s1"]) == 2
-    assert "a node runs in the foreground" in capsys.readouterr().err
+    assert "--node cannot be combined with --detach" in capsys.readouterr().err
     for arguments in (["up", "--timeout", "-1"], ["status", "--watch", "nan"], ["top", "--every", "-2"]):
         with pytest.raises(SystemExit):
             main(arguments)

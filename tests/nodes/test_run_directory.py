@@ -38,9 +38,9 @@ def test_a_launcher_waits_for_those_who_look_and_not_for_another_launcher(left: 
         fcntl.flock(other, fcntl.LOCK_SH)
         threading.Timer(0.1, lambda: fcntl.flock(other, fcntl.LOCK_UN)).start()
         with take(left, "test"):
-            with pytest.raises(SpecError, match="runs already"):
+            with pytest.raises(SpecError, match="already running"):
                 take(left, "test")
-            with pytest.raises(SpecError, match="runs already"):
+            with pytest.raises(SpecError, match="already running"):
                 make_folder(left.parent, "test")
 
 

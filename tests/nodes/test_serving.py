@@ -62,7 +62,7 @@ def test_clients_outside_see_what_those_inside_do(store: Store[Cluster], certs: 
             outside.serve(tls=certs)
     # The store goes on without its clients.
     assert len(store.table("seats").select().rows()) == 2001
-    with pytest.raises(SpecError, match="serves already; it has one address"):
+    with pytest.raises(SpecError, match="already serving; it can listen on only one address"):
         store.serve(tls=certs)
     store.close()
     assert not listens(port_of(url))
@@ -78,9 +78,7 @@ def test_one_store_too_many_hears_why_it_is_refused(store: Store[Cluster], certs
         first.table("seats").insert([{"flight": 1, "seat": "1A"}]).result()
         places._n_of_holder_max = len(places)
 
-        with pytest.raises(
-            DeadlineError, match="sessions with the certificate of client/app are here, and none"
-        ):
+        with pytest.raises(DeadlineError, match="connections for the certificate of client/app"):
             crescando.connect(url, tls=certs, connect_s=0.5)
         with crescando.connect(url, tls=certs, client="other") as other:
             assert len(other.table("seats").select().rows()) == 1
@@ -148,7 +146,7 @@ def test_a_newcomer_whom_the_certificate_does_not_name_serves_those_inside(
     url = store.serve(tls=Authority(certs).issue("node/store", *names, path=certs / "fixed.pem"))
     newcomer = store.cluster.start_storage(timeout_s=PATIENCE_S)
 
-    assert f"{newcomer} cannot be reached from outside" in caplog.text
+    assert f"{newcomer} is not reachable by remote clients" in caplog.text
     with crescando.connect(url, tls=certs) as outside:
         outside.table("seats").insert([{"flight": 7, "seat": "1A"}]).result()
     assert store.table("seats").select().rows() == [(7, "1A")]
@@ -168,7 +166,7 @@ def test_the_routers_grow_and_shrink_from_outside(certs: Path) -> None:
         for gone in ("r2", "r4"):
             assert cluster.remove_router(gone, timeout_s=PATIENCE_S).node == gone
         assert [process.node for process in cluster.members()] == ["r1", "r3"]
-        with pytest.raises(SpecError, match="'r9': no router of that name runs; there are r1"):
+        with pytest.raises(SpecError, match="'r9': no running router has that name; available: r1"):
             cluster.add_router("r9")
         with pytest.raises(SpecError, match="'r2': no member has that name; there are r1, r3"):
             cluster.remove_router("r2")
@@ -183,7 +181,7 @@ def test_an_ordinary_client_changes_rows_and_tables_and_nothing_else(
 ) -> None:
     newcomer = store.cluster.start_storage(timeout_s=PATIENCE_S)
     url = store.serve(tls=certs)
-    denial = r"client/app gives no right to administer the cluster 'served'.* --admin client/app$"
+    denial = r"client/app lacks the privilege to administer the cluster 'served'.* --admin client/app$"
     with crescando.connect(url, tls=certs) as outside:
         cluster = outside.cluster
         before = cluster.config()
@@ -235,7 +233,7 @@ def test_the_right_to_administer_comes_and_goes_with_the_file(store: Store[Clust
     authority.issue("client/ops")
     with (
         crescando.connect(url, tls=certs, client="ops") as outside,
-        pytest.raises(RefusedError, match="no right to administer"),
+        pytest.raises(RefusedError, match="lacks the privilege to administer"),
     ):
         outside.cluster.contract(newcomer).result(PATIENCE_S)
     assert check(path).names == ("client/ops",)

@@ -185,7 +185,7 @@ def test_a_process_that_is_gone_refuses_and_is_refused(world: World) -> None:
 def test_a_process_is_attached_once(world: World) -> None:
     Witness(world, A)
 
-    with pytest.raises(ValueError, match="attached already"):
+    with pytest.raises(ValueError, match="already attached"):
         Witness(world, A)
 
 

@@ -64,17 +64,17 @@ def forged(forgery: Forgery) -> Callable[[Path, Forger], None]:
     ("spoil", "told"),
     [
         (lambda path, _: path.unlink(), "cannot be read: No such file"),
-        (lambda path, _: path.chmod(0o640), r"others may read the key in it \(mode 0640\); run: chmod 600"),
+        (lambda path, _: path.chmod(0o640), r"accessible to other users \(mode 0640\); run: chmod 600"),
         (lambda path, _: path.chmod(0o604), "chmod 600"),
         (lambda path, _: path.chmod(0o444), "mount it with mode 0440"),
         (lambda path, _: path.chmod(0o460), "chmod 600"),
         (lambda path, _: path.chmod(0o602), "chmod 600"),
-        (lambda path, _: path.write_bytes(b""), "must hold a key, its certificate and the authorities"),
-        (broken, "must hold a key, its certificate and the authorities"),
-        (without_key, "must hold a key, its certificate and the authorities"),
+        (lambda path, _: path.write_bytes(b""), "must contain a private key, its certificate"),
+        (broken, "must contain a private key, its certificate"),
+        (without_key, "must contain a private key, its certificate"),
         (with_another_key, "KEY_VALUES_MISMATCH"),
-        (without_authority, "trust some authority"),
-        (with_another_authority, "not among the authorities"),
+        (without_authority, "trust at least one CA"),
+        (with_another_authority, "not issued by a trusted CA"),
         (forged(Forgery(ends=-DAY / 2)), "has expired; renew it with `crescando certs rotate`"),
         (forged(Forgery(begins=DAY / 2)), "not valid yet; compare the clocks"),
         (forged(Forgery(uris=[])), "names no process"),
@@ -130,11 +130,11 @@ def test_a_key_of_another_users_is_refused(path: Path) -> None:
 
 
 SPOILT: dict[str, Callable[[ssl.SSLContext], object]] = {
-    "TLS 1.3 and nothing older": lambda context: setattr(context, "minimum_version", ssl.TLSVersion.TLSv1_2),
-    "TLS 1.3 and": lambda context: setattr(context, "maximum_version", ssl.TLSVersion.TLSv1_2),
-    "certificate of the peer": lambda context: setattr(context, "verify_mode", ssl.CERT_OPTIONAL),
+    "allow only TLS 1.3": lambda context: setattr(context, "minimum_version", ssl.TLSVersion.TLSv1_2),
+    "only TLS 1.3": lambda context: setattr(context, "maximum_version", ssl.TLSVersion.TLSv1_2),
+    "peer certificate": lambda context: setattr(context, "verify_mode", ssl.CERT_OPTIONAL),
     "resume": lambda context: setattr(context, "options", context.options & ~ssl.OP_NO_TICKET),
-    "keys to a log": lambda context: setattr(context, "keylog_filename", os.devnull),
+    "not log keys": lambda context: setattr(context, "keylog_filename", os.devnull),
 }
 
 

@@ -46,7 +46,12 @@ def test_any_cut_gives_the_same_frames(seed: int) -> None:
 
 @pytest.mark.parametrize(
     ("at", "value", "text"),
-    [(0, 0, "not a frame"), (4, 9, "version"), (6, 99, "unknown kind"), (11, 1, "at most")],
+    [
+        (0, 0, "not a crescando protocol frame"),
+        (4, 9, "version"),
+        (6, 99, "unknown frame type"),
+        (11, 1, "exceeds the limit"),
+    ],
 )
 def test_a_wrong_header_is_refused_before_its_body_comes(at: int, value: int, text: str) -> None:
     wrong = bytearray(header(FrameKind.MESSAGE, bytes(10)))
@@ -119,12 +124,12 @@ def test_a_frame_of_one_kind_is_none_of_another() -> None:
 @pytest.mark.parametrize(
     ("said", "text"),
     [
-        (b"\x16\x03\x01\x02\x00", "TLS is spoken to a plain port"),
-        (b"\x15\x03\x03\x00\x02\x02\x28", "a TLS port answers"),
+        (b"\x16\x03\x01\x02\x00", "TLS on a plaintext port"),
+        (b"\x15\x03\x03\x00\x02\x02\x28", "connected to a TLS port"),
         (b"GET / HTTP/1.1\r\n\r\n", "HTTP"),
         (b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n", "HTTP/2"),
         (b"SSH-2.0-OpenSSH_9.6\r\n", "SSH"),
-        (b"\0", "not a frame"),
+        (b"\0", "not a crescando protocol frame"),
     ],
 )
 def test_what_is_no_frame_is_known_by_its_first_bytes(said: bytes, text: str) -> None:

@@ -220,8 +220,8 @@ def test_of_a_client_no_longer_messages_are_taken_than_it_needs(
 
     error = far.transport.error_of(ROUTER)
     assert error is not None
-    assert "a frame of 2097152 bytes; at most 1048576 are taken of this peer" in error.reason
-    assert "at most 1048576 are taken of this peer" in caplog.text
+    assert "a frame of 2097152 bytes exceeds the limit of 1048576 for this peer" in error.reason
+    assert "exceeds the limit of 1048576 for this peer" in caplog.text
     # What the router announced came to its end, and was looked at: it was only no good.
     until(loop, lambda: fellow.witness.told("closed") == [ROUTER])
     error = fellow.transport.error_of(ROUTER)
@@ -434,10 +434,8 @@ def test_places_are_counted_by_certificate_and_for_clients_in_all() -> None:
         assert places.fault_of(holder, holder, is_client=True) == ""
         places.enter(number, holder, is_client=True)
 
-    assert "2 sessions with the certificate of client/a are here" in places.fault_of(
-        "a", "client/a", is_client=True
-    )
-    assert "5 sessions of clients are here" in places.fault_of("d", "client/d", is_client=True)
+    assert "2 connections for the certificate of client/a" in places.fault_of("a", "client/a", is_client=True)
+    assert "5 client connections" in places.fault_of("d", "client/d", is_client=True)
     assert places.fault_of("r", "router/r", is_client=False) == ""
     places.enter(9, "r", is_client=False)
     places.enter(10, "r", is_client=False)
@@ -482,11 +480,11 @@ def test_one_session_too_many_is_refused_and_the_others_go_on(
     error = late.transport.error_of(ROUTER)
 
     assert error is not None
-    assert "3 sessions with the certificate of client/a are here" in error.reason
-    assert "give each program a certificate of its own" in error.reason
+    assert "3 connections for the certificate of client/a" in error.reason
+    assert "give each program its own certificate" in error.reason
     assert not error.is_permanent
     assert late.witness.log == [("refused", ROUTER)]
-    assert "3 sessions with the certificate of client/a are here" in caplog.text
+    assert "3 connections for the certificate of client/a" in caplog.text
     for site in (fellow, stranger):
         site.dial(ROUTER)
         assert site.witness.log == [("opened", ROUTER)]
@@ -527,7 +525,7 @@ def test_a_refusal_within_a_session_ends_it_and_nothing_else(
 
     error = far.transport.error_of(ROUTER)
     assert error is not None
-    assert error.reason == "the peer refuses: enough of that"
+    assert error.reason == "refused by the peer: enough of that"
     far.dial(ROUTER)
     assert far.witness.told("opened") == [ROUTER, ROUTER]
     for site in (near, far):

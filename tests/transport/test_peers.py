@@ -125,7 +125,6 @@ class Case:
 
 
 SERVER, CLIENT = ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH
-NO_NAME = "names no process; it must name|another cluster|which is no process|names no process"
 
 DIALLERS = {
     "expired": Case(Forgery(ends=-DAY / 2), "expired; renew it", "has expired; renew it"),
@@ -133,16 +132,16 @@ DIALLERS = {
         Forgery(begins=DAY / 2), "compare the clocks of the two hosts", "not valid yet; compare the clocks"
     ),
     "of a strange authority": Case(
-        Forgery(issuer="stranger"), "does not trust the authority", "not among the authorities"
+        Forgery(issuer="stranger"), "does not trust the CA", "not issued by a trusted CA"
     ),
-    "signed by itself": Case(Forgery(issuer="itself"), "does not trust the authority", "signed by itself"),
+    "self-signed": Case(Forgery(issuer="itself"), "does not trust the CA", "self-signed"),
     "of our authority's namesake": Case(
-        Forgery(issuer="namesake"), "key does not belong|does not trust|not accept|invalid", "is refused"
+        Forgery(issuer="namesake"), "key does not match|does not trust|not accept|invalid", "peer rejected"
     ),
     "signed by a node": Case(
-        Forgery(issuer="node"), "does not trust|invalid|not accept", "no authority|not among the authorities"
+        Forgery(issuer="node"), "does not trust|invalid|not accept", "not a CA|not issued by a trusted CA"
     ),
-    "none": Case(None, "this process showed none", "showed no certificate"),
+    "none": Case(None, "this process presented none", "presented no certificate"),
     "for servers only": Case(Forgery(uses=[SERVER]), "may not be used for this side"),
     "for code only": Case(Forgery(uses=[ExtendedKeyUsageOID.CODE_SIGNING]), "may not be used for this side"),
     "without names": Case(Forgery(uris=[]), "names no process"),
@@ -150,7 +149,7 @@ DIALLERS = {
     "with a host's name only": Case(Forgery(uris=[], dns=["client.a"]), "names no process"),
     "of another scheme": Case(Forgery(uris=["spiffe://crescando/client/a"]), "names no process"),
     "of another cluster": Case(
-        Forgery(uris=[uri(A, "other")]), "of another cluster: it names crescando://other"
+        Forgery(uris=[uri(A, "other")]), "belongs to another cluster: it names crescando://other"
     ),
     "of another node": Case(
         Forgery(uris=["crescando://crescando/client/b"]), "client/b, not crescando://crescando/client/a"
@@ -163,15 +162,15 @@ DIALLERS = {
         Forgery(uris=["crescando://crescando/client/A"]), "client/A, not crescando://crescando/client/a"
     ),
     "with a scheme in capitals": Case(
-        Forgery(uris=["CRESCANDO://crescando/client/a"]), "which is no process"
+        Forgery(uris=["CRESCANDO://crescando/client/a"]), "invalid process name"
     ),
-    "with a pattern": Case(Forgery(uris=["crescando://crescando/client/*"]), "which is no process"),
-    "with a longer path": Case(Forgery(uris=[uri(A) + "/b"]), "which is no process"),
-    "with escapes": Case(Forgery(uris=["crescando://crescando/client/%61"]), "which is no process"),
-    "with a user": Case(Forgery(uris=["crescando://x@crescando/client/a"]), "which is no process"),
-    "with a query": Case(Forgery(uris=[uri(A) + "?node=a"]), "which is no process"),
-    "with an empty node": Case(Forgery(uris=["crescando://crescando/client/"]), "which is no process"),
-    "with a good name and a bad one": Case(Forgery(uris=[uri(A), uri(A) + "/*"]), "which is no process"),
+    "with a pattern": Case(Forgery(uris=["crescando://crescando/client/*"]), "invalid process name"),
+    "with a longer path": Case(Forgery(uris=[uri(A) + "/b"]), "invalid process name"),
+    "with escapes": Case(Forgery(uris=["crescando://crescando/client/%61"]), "invalid process name"),
+    "with a user": Case(Forgery(uris=["crescando://x@crescando/client/a"]), "invalid process name"),
+    "with a query": Case(Forgery(uris=[uri(A) + "?node=a"]), "invalid process name"),
+    "with an empty node": Case(Forgery(uris=["crescando://crescando/client/"]), "invalid process name"),
+    "with a good name and a bad one": Case(Forgery(uris=[uri(A), uri(A) + "/*"]), "invalid process name"),
     "a client's, as a router": Case(
         Forgery(), "client/a, not crescando://crescando/router/r1", process=ProcessId("router", "r1", 1)
     ),
@@ -222,14 +221,14 @@ def matches(pattern: str, text: str) -> bool:
 ANSWERERS = {
     "expired": Case(Forgery([uri(ROUTER)], ends=-DAY / 2), "has expired; renew it"),
     "not yet valid": Case(Forgery([uri(ROUTER)], begins=DAY / 2), "not valid yet; compare the clocks"),
-    "of a strange authority": Case(Forgery([uri(ROUTER)], issuer="stranger"), "not among the authorities"),
-    "signed by itself": Case(Forgery([uri(ROUTER)], issuer="itself"), "signed by itself"),
+    "of a strange authority": Case(Forgery([uri(ROUTER)], issuer="stranger"), "not issued by a trusted CA"),
+    "self-signed": Case(Forgery([uri(ROUTER)], issuer="itself"), "self-signed"),
     "for clients only": Case(Forgery([uri(ROUTER)], uses=[CLIENT]), "may not be used for this side"),
     "of another router": Case(
         Forgery(["crescando://crescando/router/r1"]), "router/r1, not crescando://crescando/router/r0"
     ),
     "of a storage process": Case(Forgery([uri(STORAGE)]), "storage/s0, not crescando://crescando/router/r0"),
-    "of another cluster": Case(Forgery([uri(ROUTER, "other")]), "of another cluster"),
+    "of another cluster": Case(Forgery([uri(ROUTER, "other")]), "belongs to another cluster"),
     "without names": Case(Forgery([]), "names no process"),
 }
 
@@ -299,7 +298,7 @@ def test_older_tls_is_refused(forger: Forger, loop: asyncio.AbstractEventLoop) -
     path = forger.make(Forgery())
     old = Shown(path, forger.trusted, claims(A), version=ssl.TLSVersion.TLSv1_2)
 
-    assert answered(loop, near, Site(loop, A, old)).endswith("speaks no TLS 1.3; permanent")
+    assert answered(loop, near, Site(loop, A, old)).endswith("does not support TLS 1.3; permanent")
 
 
 @pytest.mark.parametrize("protocol", ["", "http/1.1"])
@@ -309,7 +308,7 @@ def test_another_protocol_within_tls_is_refused(
     near = Site(loop, ROUTER, FileCredentials(forger.authority.issue("router/r0")))
     other = Shown(forger.make(Forgery()), forger.trusted, claims(A), protocol=protocol)
 
-    assert "does not speak crescando's protocol" in answered(loop, near, Site(loop, A, other))
+    assert "does not use the crescando protocol" in answered(loop, near, Site(loop, A, other))
 
 
 def test_whoever_greets_in_another_clusters_name_is_refused(
@@ -326,7 +325,7 @@ def test_whoever_greets_in_another_clusters_name_is_refused(
     finally:
         sockets.fault_of = sockets_fault
 
-    assert "is of the cluster 'other' and this process of 'crescando'; permanent" in told
+    assert "belongs to cluster 'other', not 'crescando'; permanent" in told
 
 
 def tampered(site: Site, kind: FrameKind, body: bytes) -> None:
@@ -342,12 +341,15 @@ def tampered(site: Site, kind: FrameKind, body: bytes) -> None:
 @pytest.mark.parametrize(
     ("hello", "told"),
     [
-        (Hello(PROTOCOL + 1, "crescando", A, ROUTER, 1), "bring both to one version of crescando"),
-        (Hello(PROTOCOL, "crescando", A._replace(node="../a"), ROUTER, 1), "no proper name"),
-        (Hello(PROTOCOL, "crescando", A._replace(node="a\nb"), ROUTER, 1), "no proper name"),
-        (Hello(PROTOCOL, "x" * 3000, A, ROUTER, 1), "is of the cluster"),
-        (Hello(PROTOCOL, "crescando", A, ROUTER._replace(incarnation=9), 1), "router/r0#9 is not here"),
-        (Hello(PROTOCOL, "crescando", A, A, 1), "a client has nothing to say to a client"),
+        (Hello(PROTOCOL + 1, "crescando", A, ROUTER, 1), "run the same crescando version"),
+        (Hello(PROTOCOL, "crescando", A._replace(node="../a"), ROUTER, 1), "invalid process name"),
+        (Hello(PROTOCOL, "crescando", A._replace(node="a\nb"), ROUTER, 1), "invalid process name"),
+        (Hello(PROTOCOL, "x" * 3000, A, ROUTER, 1), "belongs to cluster"),
+        (
+            Hello(PROTOCOL, "crescando", A, ROUTER._replace(incarnation=9), 1),
+            "router/r0#9 is not running at this address",
+        ),
+        (Hello(PROTOCOL, "crescando", A, A, 1), "a client is not allowed to send messages to a client"),
         (Hello(PROTOCOL, "crescando", STORAGE, ROUTER, 1), "names crescando://crescando/client/a, not"),
     ],
 )
@@ -381,11 +383,11 @@ def test_a_welcome_of_somebody_else_is_none(
 
     told = answered(loop, near, Site(loop, A, FileCredentials(forger.authority.issue("client/a"))))
 
-    assert matches("answers for|bring both to one version", told), told
+    assert matches("responded instead of|run the same crescando version", told), told
     assert told.endswith("permanent")
 
 
-ONE_SIDED = "TLS is spoken on one side only: one has certificates and the other has none; permanent"
+ONE_SIDED = "only one side uses TLS; configure certificates on both sides; permanent"
 
 
 def test_plain_frames_to_a_tls_port_are_refused_and_told(
@@ -397,7 +399,7 @@ def test_plain_frames_to_a_tls_port_are_refused_and_told(
     told = answered(loop, near, Site(loop, A, None))
 
     assert ONE_SIDED in told
-    assert "TLS is spoken on one side only" in caplog.text
+    assert "only one side uses TLS" in caplog.text
 
 
 def test_tls_to_a_plain_port_is_refused_and_told(
@@ -409,7 +411,7 @@ def test_tls_to_a_plain_port_is_refused_and_told(
     told = answered(loop, Site(loop, ROUTER, None), far)
 
     assert ONE_SIDED in told
-    assert "TLS is spoken to a plain port" in caplog.text
+    assert "TLS on a plaintext port" in caplog.text
 
 
 def files(forger: Forger, serial: int) -> dict[str, Callable[[Path], dict[str, Path]]]:
@@ -482,7 +484,7 @@ def test_nobody_dials_on_and_on_where_it_is_of_no_use(
     assert far.witness.told("refused") == [ROUTER] * 500
     assert far.transport.n_dials <= 20
     # Whoever reads the log of the one that is refused finds why, once per dial.
-    assert 1 <= caplog.text.count(f"no session of {A} with {ROUTER}: the peer refused this process") <= 20
+    assert 1 <= caplog.text.count(f"{A} could not connect to {ROUTER}: the peer refused this process") <= 20
     near.transport.close()
     far.transport.close()
 
@@ -634,10 +636,10 @@ def test_whoever_knows_only_an_address_is_told_who_is_there(
 @pytest.mark.parametrize(
     ("forgery", "cluster", "told"),
     [
-        (Forgery(issuer="stranger"), "crescando", "does not trust the authority"),
+        (Forgery(issuer="stranger"), "crescando", "does not trust the CA"),
         (Forgery(ends=-DAY / 2), "crescando", "expired"),
         (Forgery(uris=[]), "crescando", "names no process"),
-        (Forgery(uris=[uri(A, "other")]), "other", "of another cluster"),
+        (Forgery(uris=[uri(A, "other")]), "other", "belongs to another cluster"),
     ],
 )
 def test_strangers_are_not_told_who_is_there(

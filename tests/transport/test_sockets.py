@@ -257,7 +257,7 @@ def test_a_message_that_no_peer_takes_ends_the_session_and_says_so(
 
     assert b.messages() == []
     assert (a.told("closed"), b.told("closed")) == ([B], [A])
-    assert "a frame of 1004 bytes; peers take at most 1000" in caplog.text
+    assert "a frame of 1004 bytes; the limit is 1000" in caplog.text
 
 
 def test_a_frame_before_the_session_is_short_whatever_follows(world: SocketWorld) -> None:
