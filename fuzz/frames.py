@@ -1,12 +1,8 @@
-"""Hostile frames for a listening process, by the hundred thousand: ``python -m fuzz.frames``.
+"""Fuzz a listening process with malformed frames: ``python -m fuzz.frames``.
 
-Whoever breaks the protocol may lose his connection, and nothing else may
-happen: no exception that is not caught, no frame that takes long, no memory
-that stays. Everything from the first byte of a connection to the decoded
-message is the product's own; only the socket is missing.
-
-Rules of the file: everything is drawn from one seed; a failure names the seed,
-the number of the frame and its bytes.
+A protocol violation may close the connection, but must not cause an uncaught exception, a slow frame or
+a memory leak. The real receive path runs without a socket. A run is determined by its seed, and a failure
+reports the seed, the frame number and the frame's bytes.
 """
 
 from __future__ import annotations
@@ -407,7 +403,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--frames", type=int, default=200_000)
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--seconds", type=float, default=60.0, help="the most it may take")
+    parser.add_argument("--seconds", type=float, default=60.0, help="time limit in seconds")
     parsed = parser.parse_args()
     logging.disable(logging.CRITICAL)
     try:
@@ -417,9 +413,9 @@ def main() -> int:
         print(failure)
         return 1
     print(
-        f"{report.n_frames:,} frames on {report.n_connections:,} connections in {report.elapsed_s:.1f} s; "
-        f"{report.n_received:,} messages came through; the slowest frame took "
-        f"{report.slowest_s * 1e3:.1f} ms; memory grew by {report.grown_bytes / 2**20:.1f} MiB"
+        f"{report.n_frames:,} frames on {report.n_connections:,} connections in {report.elapsed_s:.1f} "
+        f"s; {report.n_received:,} messages were accepted; the slowest frame took "
+        f"{report.slowest_s * 1000.0:.1f} ms; memory grew by {report.grown_bytes / 2**20:.1f} MiB"
     )
     is_good = report.grown_bytes <= GROWTH_BYTES and report.elapsed_s <= parsed.seconds
     return 0 if is_good else 1

@@ -1,8 +1,7 @@
-"""The contract of uniform FIFO atomic broadcast among routers (RB13 §4.4, §5.6).
+"""The interface of uniform FIFO atomic broadcast among routers.
 
-`V` is the type of proposed values, opaque to this layer. An implementation is
-a pure core: inputs are messages, sessions and time; outputs are collected and
-taken by the router that owns it.
+``V`` is the type of the proposed values, which are opaque to this layer. An implementation performs no
+I/O: its inputs are messages, connection events and the time, and the owning router collects its outputs.
 """
 
 from __future__ import annotations
@@ -19,15 +18,14 @@ V = TypeVar("V")
 
 
 EPOCH_SHIFT = 40
-"""Bits of an attempt below its cluster epoch; no epoch lives through a trillion elections."""
+"""Bit position of the cluster epoch in an attempt, which allows a trillion elections per epoch."""
 
 
 class Ballot(NamedTuple):
-    """A proposal number that only one member can open.
+    """A proposal number that only one member can use.
 
-    Ordered by `attempt`, whose high bits are the cluster epoch, so that every
-    ballot of an epoch is above all of the epochs before; `node`, which contains
-    the incarnation, breaks ties.
+    Ballots are ordered by `attempt`. Its high bits hold the cluster epoch, so every ballot exceeds those of
+    earlier epochs. `node`, which includes the incarnation, breaks ties.
     """
 
     attempt: int
@@ -40,27 +38,28 @@ class Ballot(NamedTuple):
 
 
 NO_BALLOT = Ballot(0, ProcessId("", "", 0))
-"""Below every ballot that a member can open."""
+"""A ballot lower than any that a member can use."""
 
 
 class BroadcastOutput(msgspec.Struct, Generic[V], eq=False):
-    """What one turn of an atomic broadcast core gives.
+    """The output of one turn of an atomic broadcast member.
 
     Attributes
     ----------
     send : list of (ProcessId, message)
+        Messages to send.
     learned : list of (int, V or None)
-        Decided instances, in order and without gaps; None is a no-op.
+        Decided instances, in order and without gaps. None is a no-op.
     install : tuple of (int, Any) or None
-        Replace the state machine by this snapshot of the given instance,
-        before `learned`.
+        An instance and its snapshot, which replaces the state machine before `learned` is applied.
     snapshot_for : list of ProcessId
-        Members so far behind that they need a snapshot of the state machine.
+        Lagging members that need a snapshot of the state machine.
     membership : Membership or None
-        The newest one, if a change was learned in this turn.
+        The newest membership, if a change was learned in this turn.
     stop : str
-        Not empty: this member must stop for good, and why.
+        If not empty, the reason why this member must stop permanently.
     wake_at_s : float or None
+        When to call ``flush`` again if no input arrives.
     """
 
     # Every turn makes one; the fields of a struct are filled in without a line of Python.
@@ -76,20 +75,20 @@ class BroadcastOutput(msgspec.Struct, Generic[V], eq=False):
 class AtomicBroadcast(Protocol[V]):
     """One member of an atomic broadcast group.
 
-    Guarantees: all members learn the same values in the same instances; a
-    value learned by one is learned by every correct member; only proposed
-    values are learned. Values proposed by one leader are learned in the order
-    of their proposal, as long as it leads.
+    An implementation guarantees that:
 
-    May have an attribute `is_quiet`: whether the last message leaves nothing
-    for `flush` to tell that did not come of time or of an earlier message. One that
-    has it need not be asked by `flush` either while it is told nothing else, before
-    the time that it has stated.
+    - All members learn the same values in the same instances.
+    - A value learned by one member is learned by every correct member.
+    - Only proposed values are learned.
+    - A leader's values are learned in the order proposed, as long as it remains the leader.
+
+    The optional attribute ``is_quiet`` is true if the last message added no output for `flush`. If the
+    attribute exists, the router may skip `flush` until other input arrives or the wake-up time is reached.
     """
 
     @property
     def is_leader(self) -> bool:
-        """Whether this member may propose; two members may both believe so, safely."""
+        """Whether this member considers itself the leader. It is safe for two members to do so."""
         ...
 
     @property
@@ -99,128 +98,128 @@ class AtomicBroadcast(Protocol[V]):
 
     @property
     def leader(self) -> ProcessId | None:
-        """Whom this member believes to lead."""
+        """The presumed leader, or None."""
         ...
 
     @property
     def membership(self) -> Membership:
-        """The newest membership this member has learned; perhaps not in force yet."""
+        """The newest membership that this member has learned, which may not be in effect yet."""
         ...
 
     @property
     def peers(self) -> tuple[ProcessId, ...]:
-        """Every other router with which a session is wanted."""
+        """The other routers that this member needs a connection to."""
         ...
 
     @property
     def former(self) -> tuple[ProcessId, ...]:
-        """Routers that were members, and perhaps do not know that they are none any more."""
+        """Former members that may not know of their removal yet."""
         ...
 
     @property
     def epoch(self) -> int:
-        """The cluster epoch of this group; one that is begun anew after a loss has a higher one."""
+        """The cluster epoch, which increases when a lost group is restarted."""
         ...
 
     @property
     def is_dismissed(self) -> bool:
-        """Whether this member was removed: its node may come back as a new incarnation."""
+        """Whether this member was removed. Its node may rejoin as a new incarnation."""
         ...
 
     @property
     def n_open(self) -> int:
-        """How many instances this leader has proposed and not yet learned."""
+        """The number of instances that this leader has proposed but not yet learned."""
         ...
 
     @property
     def learned(self) -> int:
-        """Every instance up to this one has been given out as learned."""
+        """The last instance that has been output as learned."""
         ...
 
     def can_propose(self) -> bool:
-        """Whether `propose` would be taken now (leader, and the window is open)."""
+        """Return whether this member is the leader and has room in its window."""
         ...
 
     def propose(self, value: V) -> int:
-        """Propose a value in the next instance, and say which that is."""
+        """Propose a value in the next instance and return the instance number."""
         ...
 
     def open_values(self) -> list[V]:
-        """Give the values this leader has proposed and not yet learned."""
+        """Return the values that this leader has proposed but not yet learned."""
         ...
 
     def observe(self, ballot: Ballot, now_s: float) -> None:
-        """Learn from outside that a ballot exists; a leader of a lower one steps down."""
+        """Record a ballot seen outside the group. A leader with a lower ballot steps down."""
         ...
 
     def is_backed(self, now_s: float) -> bool:
-        """Whether a majority has answered this leader within the election time.
+        """Return whether a majority has replied to this leader within the election timeout.
 
-        A matter of times, on which no promise may rest: another leader may have
-        been elected since, and waits for nothing.
+        Safety must not depend on the result: another leader may have been elected since, and a new
+        leader does not wait for the timeout.
         """
         ...
 
     @property
     def round(self) -> int:
-        """The number of the last round in which this member has asked all others whether they follow it."""
+        """The number of the last leadership confirmation round that this member started."""
         ...
 
     def begin_round(self, now_s: float) -> None:
-        """Ask all others now; only a leader does."""
+        """Start a leadership confirmation round. Only a leader does this."""
         ...
 
     @property
     def answered_round(self) -> int:
-        """The highest round that a majority has answered under the present ballot; 0 without any.
+        """The highest round that a majority has confirmed under the current ballot, or 0.
 
-        When that round was begun no other leader had had anything decided: a majority had not
-        promised a higher ballot yet.
+        When that round started, no majority had promised a higher ballot, so no later leader had
+        decided a value.
         """
         ...
 
     def request_change(self, change: Change) -> str:
-        """Propose a change of the membership.
+        """Propose a membership change.
 
         Returns
         -------
         str
-            Empty if it was proposed; `membership` tells when it is learned. Else
-            why not.
+            The reason for rejecting the change, or an empty string if it was proposed. `membership`
+            reflects the change once it is learned.
         """
         ...
 
     def attest(self, instance: int, digest: bytes) -> None:
-        """State the digest of this member's state machine after an instance.
+        """Report the digest of this member's state machine after an instance.
 
-        Members compare; one whose digest differs from a majority's stops.
+        A member stops if its digest differs from the majority's.
         """
         ...
 
     def provide_snapshot(self, peer: ProcessId, instance: int, state: Any) -> None:
-        """Send a member the snapshot that `snapshot_for` asked for."""
+        """Send a snapshot to a member listed in `BroadcastOutput.snapshot_for`."""
         ...
 
     def on_start(self, now_s: float) -> None:
-        """Begin."""
+        """Start the member."""
         ...
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session with a member has begun."""
+        """Handle a new connection to a member."""
         ...
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session with a member has ended."""
+        """Handle the loss of a connection to a member."""
         ...
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session with a member cannot be had now."""
+        """Handle a failed attempt to connect to a member."""
         ...
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take one message of a member."""
+        """Handle a message from a member."""
         ...
 
     def flush(self, now_s: float) -> BroadcastOutput[V]:
-        """End the turn."""
+        """End the turn and return its output."""
         ...

@@ -127,19 +127,22 @@ class Memberships:
         """Say why a change of the newest membership cannot be; empty if it can."""
         members = self.newest.members
         if change.number != self.newest.number:
-            return f"it replaces membership {change.number}, but {self.newest.number} is the newest"
+            return (
+                f"the change is based on membership {change.number}, but {self.newest.number} is the "
+                "newest; retry it"
+            )
         if (change.add is None) == (change.remove is None):
-            return "a change adds or removes exactly one member"
+            return "a membership change must add or remove exactly one member"
         if change.add is not None:
             if change.add in members:
-                return f"{change.add} is a member already"
+                return f"{change.add} is already a member"
             if change.add.incarnation <= self.incarnations.get(change.add.node, 0):
                 return f"{change.add} was a member before; it can return only as a new incarnation"
             if len(members) >= MEMBERS_MAX:
                 return f"a group has at most {MEMBERS_MAX} members"
             return ""
         if change.remove not in members:
-            return f"{change.remove} is no member"
+            return f"{change.remove} is not a member"
         return "" if len(members) > 1 else f"{change.remove} is the last member"
 
     def members_after(self, change: Change) -> tuple[ProcessId, ...]:

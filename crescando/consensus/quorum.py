@@ -1,4 +1,4 @@
-"""Majorities, arithmetic only."""
+"""Router memberships and majority quorums."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from crescando.types import ProcessId
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The routers that decide instances, under a configuration number.
+    """A numbered set of routers that decides consensus instances.
 
     Attributes
     ----------
     number : int
-        Grows by one with each change.
+        Incremented by each change.
     members : tuple of ProcessId
-        In the order in which they joined.
+        The routers, in the order in which they joined.
     start : int
-        The first instance that this membership governs.
+        The first instance that this membership decides.
     """
 
     number: int
@@ -28,11 +28,11 @@ class Membership:
 
     @property
     def majority(self) -> int:
-        """How many members any two quorums need so that they must meet."""
+        """The smallest quorum size at which any two quorums intersect."""
         return len(self.members) // 2 + 1
 
     def is_quorum(self, processes: Collection[ProcessId]) -> bool:
-        """Say whether `processes` hold a majority of the members."""
+        """Return whether `processes` include a majority of the members."""
         majority = len(self.members) // 2 + 1
         if len(processes) < majority:
             return False

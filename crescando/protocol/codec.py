@@ -199,7 +199,7 @@ def _encode_array(value: Any) -> Any:
         return _Ext(_TEXTS, value.to_wire())
     code = _CODES.get(value.dtype) if isinstance(value, np.ndarray) and value.ndim == 1 else None
     if code is None:
-        raise TypeError(f"a {type(value).__qualname__} does not travel")
+        raise TypeError(f"cannot serialise a value of type {type(value).__qualname__}")
     # The encoder copies from the array itself.
     return _Ext(code, value.data if value.flags.c_contiguous else value.tobytes())
 

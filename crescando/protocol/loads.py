@@ -68,9 +68,9 @@ def decode_chunk(data: bytes) -> ChunkOrder:
     is_attempt = 0 <= order.partition <= PARTITION_MAX and 0 <= order.attempt <= ATTEMPT_MAX
     is_chunk = 0 <= order.chunk <= NUMBER_MAX and 0 <= order.n_rows <= NUMBER_MAX
     if not (is_attempt and is_chunk) or len(order.digest) != DIGEST_BYTES:
-        raise ValueError("a chunk's order is out of bounds")
+        raise ValueError("a chunk's log entry is out of bounds")
     if len(order.holders) > HOLDERS_MAX or any(low > high for low, high in order.ranges):
-        raise ValueError("a chunk's order is malformed")
+        raise ValueError("a chunk's log entry is malformed")
     return order
 
 

@@ -1,10 +1,11 @@
-"""Pinned snapshots as values: what a pin is, who holds it, and the parts in which it is read.
+"""Tickets, parts and messages of pinned snapshots.
 
-Rules of the file: everything here is immutable and travels: a ticket and a part are all that
-another session, process or host needs to read. A part is one closed range of the ring, so the
-rows of different parts are different ones, and those of all parts of a table are all of its rows. It
-is cut into *strips* of equal width, by arithmetic alone, so that every holder of a range
-means the same rows by the same strip.
+Invariants:
+
+- All values are immutable and serialisable. A ticket and a part suffice to read from any session.
+- A part is one closed ring range. The parts of a table are disjoint and cover all of its rows.
+- A part is divided arithmetically into sub-ranges of equal width (*strips*), so all replicas agree on
+  the rows in each.
 """
 
 from __future__ import annotations
@@ -46,19 +47,20 @@ class PinId(NamedTuple):
 
 
 class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
-    """What names a pinned snapshot, in any session of any process.
+    """Identifies a pinned snapshot in any session or process.
 
     Attributes
     ----------
     pin : PinId
+        The id of the message that created the pin.
     position : Position
-        Everything before it in the one order shows in the snapshot, and nothing after it.
+        The log position. The snapshot includes all earlier writes and no later ones.
     tables : tuple of TableSchema
-        The pinned tables, as they were at that position.
+        The schemas of the pinned tables at that position.
     holders : tuple of ProcessId
-        Everybody who may keep it, those included who have not told.
+        All processes that may hold the snapshot, including those that have not confirmed it.
     lease_s : float
-        How long it is kept when nobody reads it; who does renews it.
+        How long the snapshot is retained without reads. Reading renews the lease.
     """
 
     pin: PinId
@@ -68,12 +70,12 @@ class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
     lease_s: float
 
     def schema(self, table: str) -> TableSchema:
-        """Give the schema of a pinned table, as it was.
+        """Return the schema of a table at the time it was pinned.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if it is not pinned.
+            If the table is not pinned. The error suggests the closest name.
         """
         for schema in self.tables:
             if schema.name == table:
@@ -81,36 +83,38 @@ class PinTicket(msgspec.Struct, frozen=True, array_like=True, tag="pin/2"):
         raise UnknownTableError(table, tuple(schema.name for schema in self.tables))
 
     def encode(self) -> bytes:
-        """Give bytes that `decode` reads, wherever."""
+        """Serialise the ticket for use in another process."""
         return _ENCODER.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> PinTicket:
-        """Give the ticket that `encode` wrote.
+        """Reconstruct a ticket from the result of `encode`.
 
         Raises
         ------
         SpecError
-            If it did not.
+            If the bytes are not an encoded ticket.
         """
         return _decoded(_TICKETS, data, "the ticket of a pinned snapshot")
 
 
 class PinnedPart(msgspec.Struct, frozen=True, array_like=True, tag="pinned-part/1"):
-    """Some of a pinned table's rows: those of one range of the ring.
+    """The rows of a pinned table in one ring range.
 
     Attributes
     ----------
     table : str
+        The table name.
     index : int
-        Its place among the parts that were made together.
+        The index among the parts that were created together.
     key_range : KeyRange
+        The ring range.
     owners : tuple of ProcessId
-        Whom to ask: the first one, and the others if it does not answer.
+        The replicas to read from, in order of preference.
     n_strips : int
-        Into how many strips it is cut.
+        The number of sub-ranges in which the part is read.
     n_rows : int
-        How many rows it has, about.
+        The estimated number of rows.
     """
 
     table: str
@@ -121,17 +125,17 @@ class PinnedPart(msgspec.Struct, frozen=True, array_like=True, tag="pinned-part/
     n_rows: int
 
     def encode(self) -> bytes:
-        """Give bytes that `decode` reads, wherever."""
+        """Serialise the part for use in another process."""
         return _ENCODER.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> PinnedPart:
-        """Give the part that `encode` wrote.
+        """Reconstruct a part from the result of `encode`.
 
         Raises
         ------
         SpecError
-            If it did not.
+            If the bytes are not an encoded part.
         """
         return _decoded(_PARTS, data, "a part of a pinned snapshot")
 
@@ -278,7 +282,7 @@ def parts_of(
     """
     schema = ticket.schema(table)
     if n is not None and (isinstance(n, bool) or not isinstance(n, int) or not 1 <= n <= PARTS_MAX):
-        raise SpecError(f"a table is read in at least one part, and at most {PARTS_MAX:,}, not in {n!r}")
+        raise SpecError(f"a table must be read in at least one part and at most {PARTS_MAX:,}, not {n!r}")
     place = ticket.tables.index(schema)
     counts = _shares([arc.n_rows[place] for arc in arcs], [arc.n_bytes[place] for arc in arcs], n)
     parts: list[PinnedPart] = []
@@ -330,4 +334,6 @@ def _decoded(decoder: msgspec.msgpack.Decoder[T], data: bytes, what: str) -> T:
     try:
         return decoder.decode(data)
     except (msgspec.MsgspecError, ValueError, TypeError, RecursionError) as error:
-        raise SpecError(f"these bytes are not {what}, as its encode() gives it: {error}") from None
+        raise SpecError(
+            f"these bytes are not {what}; pass the result of its encode() method ({error})"
+        ) from None

@@ -131,21 +131,22 @@ class Step:
 
 
 class Explanation(msgspec.Struct, frozen=True, array_like=True):
-    """What one storage process says of an operation that is not executed.
+    """One storage process's plan and time estimate for an operation, without executing it.
 
     Attributes
     ----------
     process : ProcessId
+        The storage process.
     explained : Explained
-        How its engine would find the rows; ``paths[0]`` is the index it would use.
+        The engine's access paths; ``paths[0]`` is the one that it would use.
     cycle_s, cycle_operations : float
-        What its last cycles took, and how many operations shared one.
+        The duration of recent scan cycles, and the number of operations per cycle.
     queued : int
-        What waits for a cycle.
+        The number of operations waiting for a cycle.
     backlog_s : float
-        How long that is expected to take.
+        The estimated time to execute them.
     scan_s, each_s : float
-        What this shape costs a cycle, learned: once, and for each of its operations.
+        The learned cost of this statement per cycle and per operation.
     """
 
     process: ProcessId
@@ -159,7 +160,7 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def expected_s(self) -> float:
-        """When to expect the result: behind the running cycle and what waits, with the next one."""
+        """The estimated time to the result, including the running cycle and the backlog."""
         return self.cycle_s + self.backlog_s + self.scan_s + self.each_s
 
     def __str__(self) -> str:
@@ -170,11 +171,11 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
             f"{self.process}: {found.statement} on {found.table}, {found.n_rows:,} rows in "
             f"{found.n_blocks:,} blocks, kernels in {found.kernels}",
             *(
-                f"  {'by' if place == 0 else 'or'} {path.kind}: {path.text} (cost {path.cost:.1f} a row)"
+                f"  {'by' if place == 0 else 'or'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
                 for place, path in enumerate(found.paths)
             ),
-            f"  cycles of {1e3 * self.cycle_s:.1f} ms share {self.cycle_operations:.0f} operations; "
-            f"{self.queued:,} wait; result expected in {1e3 * self.expected_s:.1f} ms",
+            f"  cycles of {1000.0 * self.cycle_s:.1f} ms share {self.cycle_operations:.0f} operations; "
+            f"{self.queued:,} queued; result expected in {1000.0 * self.expected_s:.1f} ms",
         ]
         return "\n".join(lines)
 

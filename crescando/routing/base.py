@@ -1,9 +1,9 @@
-"""The contracts of the routing layer: `Config`, a plug-in's value, `Routes`, and `Multicast`.
+"""The interfaces of the routing layer: `Config`, `Routes` and `Multicast`.
 
-A Config decides, as a pure function of itself and one message, where the
-message goes, what it changes and whom it declares failed (RB13 §6.3, Alg. 3).
-Routers call it at the message's own *prefix*: the Config that all earlier
-messages of the order have produced.
+A routing plug-in implements `Config`. As a pure function of itself and one message, a Config determines
+the message's destinations (its *destset*), the next Config, and the processes that the message declares
+failed (its *suspects*). Routers evaluate each message at its *prefix*: the Config produced by all earlier
+messages in the log.
 """
 
 from __future__ import annotations
@@ -25,8 +25,8 @@ from crescando.types import MessageKind, ProcessId, Scope
 class Refusal(Exception):  # noqa: N818  # It is an outcome a Config declares, not a fault.
     """Raised by `Config.destset` for a message that must not take effect.
 
-    Every router computes the same refusal at the same position; the sender
-    learns *applied no* and the reason. `apply` is not called.
+    Every router computes the same refusal at the same log position. `Config.apply` is not called, and
+    the sender receives the reason.
     """
 
     def __init__(self, reason: str) -> None:
@@ -36,75 +36,74 @@ class Refusal(Exception):  # noqa: N818  # It is an outcome a Config declares, n
 
 @runtime_checkable
 class Config(Protocol):
-    """An immutable routing configuration (RB13 §5.6, §6.3).
+    """An immutable routing configuration.
 
-    Equal values encode to equal bytes, whatever path led to them; no method
-    may depend on a clock, on chance, on ``hash()`` or on anything but `self`
-    and the message. Instances are never changed after construction.
+    Equal values must encode to equal bytes, however they were reached. Methods may depend only on
+    ``self`` and the message: not on a clock, randomness or ``hash()``.
     """
 
     def is_member(self, process: ProcessId) -> bool:
-        """Say whether messages of `process` have effect."""
+        """Return whether `process` is a member, whose messages take effect."""
         ...
 
     def members(self) -> frozenset[ProcessId]:
-        """Give every process that is part of the system."""
+        """Return all members."""
         ...
 
     def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
-        """Give the destinations of a message, each with its scope.
+        """Return the destinations of a message, each with its scope.
 
-        The scopes of one data message partition its ranges. A read goes to no
-        destination whose scope is empty; a write goes to every live owner of a
-        range it overlaps, and the scope says which ranges that owner reports.
-        Configuration messages have empty scopes.
+        The scopes of a data message partition its ranges. A read goes only to destinations with a
+        non-empty scope. A write goes to every live owner of a range that it overlaps, and the scope
+        selects the ranges for which that owner reports the result. Configuration messages have empty scopes.
 
         Raises
         ------
         Refusal
-            If the message must not take effect (unknown table, a range with no
-            live owner, …).
+            If the message must not take effect, for example because its table is unknown or a range has
+            no live owner.
         """
         ...
 
     def apply(self, message: Message) -> Self:
-        """Give the Config after a configuration message; `self` if nothing changes.
+        """Return the Config after a configuration message, or ``self`` if nothing changes.
 
-        Called only for members (or for a join) and only if `destset` did not
-        refuse. Data messages never reach it.
+        Called only for joins and messages from members, and only if `destset` did not refuse the message.
+        Never called for data messages.
         """
         ...
 
     def suspects(self, message: Message) -> frozenset[ProcessId]:
-        """Give the processes that this message, at this prefix, declares failed."""
+        """Return the processes that the message declares failed under this Config."""
         ...
 
     def encode(self) -> bytes:
-        """Give the canonical encoding."""
+        """Return the canonical encoding."""
         ...
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Give the Config that `encode` wrote."""
+        """Reconstruct a Config from the result of `encode`."""
         ...
 
     def digest(self) -> bytes:
-        """Give 16 bytes that differ, as far as anyone can tell, iff values differ."""
+        """Return a collision-resistant 16-byte digest. Equal Configs have equal digests."""
         ...
 
 
 Route = Mapping[ProcessId, Scope] | Refusal
-"""Where the messages of one group go, or why they go nowhere."""
+"""The destinations of a group of messages, or their refusal."""
 
 
 class Routes(msgspec.Struct, frozen=True):
-    """The routing of a run of messages, all at one Config.
+    """The routes of consecutive messages under one Config.
 
     Attributes
     ----------
     group : ndarray of int64, shape (n,)
-        Index into `routes` per message.
+        Index into `routes` for each message.
     routes : tuple of Route
+        The destinations or refusal of each group.
     """
 
     group: NDArray[np.int64]
@@ -113,10 +112,10 @@ class Routes(msgspec.Struct, frozen=True):
 
 @runtime_checkable
 class VectorConfig(Config, Protocol):
-    """A Config that also routes whole runs at once."""
+    """A Config that can also route a batch of messages in one call."""
 
     def route(self, batch: Submission, start: int, stop: int) -> Routes:
-        """Route data messages ``start:stop``; equal to `destset` on each of them."""
+        """Route the data messages ``start:stop``, with the same result as `destset` on each."""
         ...
 
 
@@ -131,11 +130,10 @@ def _routes_runs(config_type: type) -> bool:
 
 
 def route(config: Config, batch: Submission, start: int, stop: int) -> Routes:
-    """Route a run of messages by the vectorised form if there is one, else one by one.
+    """Route consecutive messages, in one call if the Config is a `VectorConfig`.
 
-    A plug-in that raises anything but `Refusal`, or names a process that is no
-    member, fails alike everywhere: what it could not route is refused by its
-    name, and the order goes on.
+    If a plug-in raises an exception other than `Refusal` or names a non-member, every router refuses
+    the message with a reason that names the plug-in, and continues with the next message.
     """
     # One message is routed faster by itself, with the same outcome.
     if stop - start > 1 and _routes_runs(type(config)):
@@ -150,7 +148,7 @@ def route(config: Config, batch: Submission, start: int, stop: int) -> Routes:
 
 
 def destset(config: Config, message: Message) -> Route:
-    """Give a message's destinations, or the refusal, whatever the plug-in does."""
+    """Return a message's destinations or its refusal. Plug-in errors become refusals."""
     try:
         destinations = config.destset(message)
         strangers = _strangers(config, destinations)
@@ -168,12 +166,12 @@ C = TypeVar("C", bound=Config)
 
 
 def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | Refusal:
-    """Give what an admitted configuration message leads to, or the refusal, whatever the plug-in does.
+    """Apply an admitted configuration message. Plug-in errors become refusals.
 
     Returns
     -------
     (Config, frozenset of ProcessId) or Refusal
-        The next Config, and whom the message declares failed.
+        The next Config and the processes that the message declares failed.
     """
     try:
         suspected = frozenset(config.suspects(message))
@@ -195,7 +193,7 @@ def _checked(config: Config, routes: Routes, n: int) -> Routes:
     """
     group = routes.group
     if group.shape != (n,) or (n and not 0 <= int(group.min()) <= int(group.max()) < len(routes.routes)):
-        raise ValueError(f"the groups do not route {n} messages")
+        raise ValueError(f"Routes.group must hold a valid route index for each of the {n} messages")
     named = set[ProcessId]().union(*(r for r in routes.routes if not isinstance(r, Refusal)))
     strangers = set(_strangers(config, named))
     if not strangers:
@@ -217,7 +215,7 @@ def _strangers(config: Config, processes: Iterable[ProcessId]) -> list[ProcessId
 def _stranger_refusal(config: Config, strangers: Iterable[ProcessId]) -> Refusal:
     # Of many the least by its text, since they need not even be comparable.
     named = min(map(str, strangers))
-    return Refusal(f"routing plug-in {type(config).__qualname__} names {named}, which is no member")
+    return Refusal(f"routing plug-in {type(config).__qualname__} names {named}, which is not a member")
 
 
 def _fault_refusal(config: Config, error: Exception) -> Refusal:
@@ -225,7 +223,7 @@ def _fault_refusal(config: Config, error: Exception) -> Refusal:
 
 
 class NotStable(msgspec.Struct, frozen=True, array_like=True):
-    """A message that did not simply become stable: its number, verdict and reason."""
+    """The number, verdict and reason of a message whose outcome is other than stable."""
 
     number: int
     verdict: str
@@ -233,9 +231,9 @@ class NotStable(msgspec.Struct, frozen=True, array_like=True):
 
 
 class StableEvent(msgspec.Struct, frozen=True):
-    """Every own number up to `upto` is decided upon, with these exceptions.
+    """Reports that this process's messages up to `upto` are stable, apart from `exceptions`.
 
-    Refusals may be told ahead, for numbers above `upto`, and told again later.
+    A refusal may be reported early, for a number above `upto`, and repeated later.
     """
 
     upto: int
@@ -244,10 +242,10 @@ class StableEvent(msgspec.Struct, frozen=True):
 
 @dataclass(frozen=True, slots=True)
 class ExpelledEvent:
-    """This process is no member since `position`; own numbers above `learned` are void.
+    """Reports that this process was expelled at `position`. Its messages above `learned` are void.
 
-    If it `is_outdated` it has lost what it confirmed up to `position`, and
-    must end although it is a member; none of its numbers is known to be void.
+    If `is_outdated` is true, the process is still a member but must stop because it lost the state that it
+    confirmed up to `position`. In that case, none of its messages is known to be void.
     """
 
     position: int
@@ -256,24 +254,27 @@ class ExpelledEvent:
 
     @property
     def reason(self) -> str:
-        """Why the process must end, for people."""
+        """A human-readable reason why the process must stop."""
         if self.is_outdated:
-            return f"what this process confirmed up to position {self.position} is lost; it must begin anew"
+            return (
+                f"this process lost the state that it confirmed up to position {self.position}; restart it "
+                "as a new incarnation"
+            )
         return f"expelled at position {self.position}"
 
 
 @dataclass(frozen=True, slots=True)
 class ReadsEvent:
-    """Snapshot reads, injected at a position behind everything delivered so far.
+    """Snapshot reads to execute after everything delivered so far.
 
     Attributes
     ----------
     position : int
-        Not below anything delivered; what follows lies above it.
+        At least the position of every earlier delivery, and lower than that of every later one.
     parts : tuple of Delivery
-        Numbered by their senders in a series apart from that of messages.
+        The reads. Senders number them separately from logged messages.
     refusal : str
-        Not empty: why this process must not run them.
+        If not empty, the reason why this process must not execute the reads.
     """
 
     position: int
@@ -285,11 +286,10 @@ MulticastEvent = Delivery | StableEvent | ExpelledEvent | ReadsEvent
 
 
 class Multicast(Protocol):
-    """An application process's end of a multicast: submit, deliver, stable (EC11 §3).
+    """An application process's multicast endpoint, which submits and delivers messages.
 
-    Guarantees: *Correct Routing* (RB13 App. 1): valid, minimal, complete,
-    gap-free, submit-ordered, delivery-ordered and terminated; and
-    *Quiescence* (EC11 §4.6).
+    An implementation guarantees *correct routing* (valid, minimal, complete, gap-free, submit-ordered,
+    delivery-ordered and terminated) and *quiescence*.
     """
 
     @property
@@ -299,61 +299,61 @@ class Multicast(Protocol):
 
     @property
     def acknowledged(self) -> int:
-        """The number up to which this process has been told what became of its messages."""
+        """The message number up to which this process has received all outcomes."""
         ...
 
     @property
     def n_unstable(self) -> int:
-        """How many submissions have not become stable."""
+        """The number of submissions that are not stable yet."""
         ...
 
     @property
     def routers(self) -> tuple[ProcessId, ...]:
-        """The routers as far as this process has heard."""
+        """The routers known to this process."""
         ...
 
     @property
     def lead(self) -> ProcessId | None:
-        """The router believed to lead, if there is one."""
+        """The presumed lead router, or None."""
         ...
 
     @property
     def delivered(self) -> int:
-        """The position up to which everything for this process has been given out as events, or will be."""
+        """The log position up to which all deliveries have been queued or returned as events."""
         ...
 
     def submit(self, batch: Submission) -> None:
-        """Take consecutive messages, to be multicast in order; a number is never taken back."""
+        """Submit consecutive messages to be multicast in order. A submission cannot be withdrawn."""
         ...
 
     def hold_confirms(self, hold: bool) -> None:
-        """Withhold confirmations while the application cannot take more."""
+        """Withhold or resume confirmations, to apply backpressure."""
         ...
 
     def take_events(self) -> list[MulticastEvent]:
-        """Give what was delivered and decided since the last call, in order."""
+        """Return the deliveries and outcomes since the last call, in order."""
         ...
 
     def on_start(self, now_s: float) -> None:
-        """Begin."""
+        """Start the endpoint."""
         ...
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session has begun; of no interest unless with a router."""
+        """Handle a new connection. Peers other than routers are ignored."""
         ...
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session has ended."""
+        """Handle the loss of a connection."""
         ...
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session cannot be had now."""
+        """Handle a failed connection attempt."""
         ...
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take a message of a router; others are ignored."""
+        """Handle a message from a router. Other messages are ignored."""
         ...
 
     def flush(self, now_s: float) -> Output:
-        """End the turn."""
+        """End the turn and return its output."""
         ...

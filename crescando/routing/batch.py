@@ -1,10 +1,10 @@
-"""Batches of messages as columns: what senders submit and destinations receive.
+"""Columnar message batches, which senders submit and destinations receive.
 
-Rules of the file: a batch is immutable; its routing headers are fixed-width
-NumPy columns so that a router routes without decoding payloads; `shared` and
-payloads are opaque to routers. A single message is a batch of one. Batches
-refer to nothing that could refer to them, and the garbage collector passes over
-them (``gc=False``).
+Invariants:
+
+- Batches are immutable. A single message is a batch of one.
+- Routing headers are fixed-width NumPy columns. Routers do not decode ``shared`` or data payloads.
+- Batches cannot form reference cycles, so the garbage collector does not track them (``gc=False``).
 """
 
 from __future__ import annotations
@@ -50,7 +50,7 @@ HEADER_BYTES = 64
 
 
 class Message(msgspec.Struct, frozen=True):
-    """One message, as the scalar form of a Config sees it.
+    """A single message, as passed to the methods of a Config.
 
     Parameters
     ----------
@@ -63,9 +63,9 @@ class Message(msgspec.Struct, frozen=True):
     ranges : tuple of KeyRange
         Disjoint closed ring ranges that a data message can touch.
     replica_offset : int
-        Random number with which a read spreads load (RB13 §6.3).
+        A random number that spreads reads across replicas.
     payload : bytes
-        Opaque for data messages; a configuration message's own encoding.
+        The encoded configuration message, or opaque bytes for a data message.
     """
 
     sender: ProcessId
@@ -207,11 +207,11 @@ def submission(messages: Sequence[Message], *, shared: bytes = b"", acknowledged
         If there is no message, or they are not consecutive numbers of one sender.
     """
     if not messages:
-        raise ValueError("a submission has at least one message")
+        raise ValueError("a submission needs at least one message")
     first = messages[0]
     for index, message in enumerate(messages):
         if message.sender != first.sender or message.number != first.number + index:
-            raise ValueError("a submission holds consecutive messages of one sender")
+            raise ValueError("a submission must hold consecutive messages of one sender")
     ranges = [key_range for message in messages for key_range in message.ranges]
     return Submission(
         sender=first.sender,
@@ -235,10 +235,10 @@ def fault_of(batch: Submission) -> str:
     ranges, low, high = batch.range_offsets, batch.range_low, batch.range_high
     types = kind.dtype, table.dtype, replica.dtype, ranges.dtype, low.dtype, high.dtype, payloads.dtype
     if types != SUBMISSION_TYPES:
-        return f"header columns hold {', '.join(map(str, types))}"
+        return f"header columns have the wrong types: {', '.join(map(str, types))}"
     n = len(kind)
     if not 0 < n <= MESSAGES_PER_INSTANCE_MAX or batch.first < 1 or batch.last > NUMBER_MAX:
-        return "empty, too large, or numbered out of bounds"
+        return "the submission is empty, too large, or numbered out of bounds"
     if len(table) != n or len(replica) != n:
         return "header columns differ in length"
     has_points = n <= _POINTS_MAX and len(ranges) == n + 1 and _POINTS.startswith(ranges.tobytes())

@@ -1,9 +1,8 @@
-"""The smallest useful Config: every storage process gets everything.
+"""An example routing plug-in that sends every message to every storage process.
 
-An example for authors of routing plug-ins. It has no tables and no ring: each
-storage process holds all data, the lowest-named one answers, and any member's
-word is enough to declare another one failed. What it shows: a Config is a
-frozen value, refuses by raising `Refusal`, and sorts before it iterates.
+It has no tables or ring. Each storage process holds all data, the one with the lowest name replies, and
+any member can declare another failed. Like every Config, it is immutable, refuses messages by raising
+`Refusal`, and sorts sets before iterating over them.
 """
 
 from __future__ import annotations
@@ -38,20 +37,20 @@ class Broadcast:
     processes: frozenset[ProcessId]
 
     def is_member(self, process: ProcessId) -> bool:
-        """Say whether messages of `process` have effect."""
+        """Return whether `process` is a member, whose messages take effect."""
         return process in self.processes
 
     def members(self) -> frozenset[ProcessId]:
-        """Give every unsuspected process."""
+        """Return every unsuspected process."""
         return self.processes
 
     def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
-        """Give all storage processes; of data messages, the first one reports for the whole ring.
+        """Return all storage processes. For a data message, the first one reports for the whole ring.
 
         Raises
         ------
         Refusal
-            If no storage process is left, or a configuration message is malformed or out of place.
+            If no storage process is left, or a configuration message is malformed or not allowed.
         """
         if message.kind is MessageKind.CONFIG:
             after = self._after(message)
@@ -68,12 +67,12 @@ class Broadcast:
         return {process: (FULL_RING,) if process == storages[0] else () for process in destinations}
 
     def apply(self, message: Message) -> Self:
-        """Give the Config after a configuration message; `self` if nothing changes."""
+        """Return the Config after a configuration message; `self` if nothing changes."""
         after = self._after(message)
         return self if after == self.processes else replace(self, processes=after)
 
     def suspects(self, message: Message) -> frozenset[ProcessId]:
-        """Give whom this message makes fail: the leaver, or the accused."""
+        """Return the process that leaves or is declared failed by the message."""
         if message.kind is not MessageKind.CONFIG:
             return frozenset()
         try:
@@ -82,23 +81,23 @@ class Broadcast:
             return frozenset()
 
     def encode(self) -> bytes:
-        """Give the canonical encoding."""
+        """Return the canonical encoding."""
         return _ENCODER.encode(sorted(self.processes))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Give the Config that `encode` wrote."""
+        """Reconstruct a Config from the result of `encode`."""
         return cls(frozenset(_DECODER.decode(data)))
 
     def digest(self) -> bytes:
-        """Give the 16-byte digest of the canonical encoding."""
+        """Return the 16-byte digest of the canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
     def _storages(self, processes: frozenset[ProcessId]) -> list[ProcessId]:
         return sorted(process for process in processes if process.role == "storage")
 
     def _after(self, message: Message) -> frozenset[ProcessId]:
-        """Give the processes after a configuration message, or raise `Refusal`."""
+        """Return the processes after a configuration message, or raise `Refusal`."""
         sender = message.sender
         try:
             body: ConfigMessage | None = decode_message(message.payload)
@@ -116,4 +115,4 @@ class Broadcast:
                 if accused.role == "storage" and not self._storages(after):
                     raise Refusal("the last storage process cannot be suspected")
                 return after
-        raise Refusal(f"this is neither a leave nor a suspicion that {sender} may send")
+        raise Refusal(f"the message is neither a Leave nor a Suspect that {sender} may send")

@@ -164,11 +164,11 @@ def pack_submission(batch: Submission) -> PackedSubmission:
     types = kind.dtype, table.dtype, replica.dtype, ranges.dtype, low.dtype, high.dtype, payloads.dtype
     n = len(kind)
     if types != SUBMISSION_TYPES:
-        raise TypeError("a column of another type does not travel")
+        raise TypeError("cannot serialise a submission: a column has the wrong type")
     if not (len(table) == len(replica) == n and len(ranges) == len(payloads) == n + 1) or len(low) != len(
         high
     ):
-        raise TypeError("columns of other lengths do not travel")
+        raise TypeError("cannot serialise a submission: column lengths are inconsistent")
     kinds, lows = kind.tobytes(), low.tobytes()
     form, parts = _kind_of(kinds), [payloads.tobytes(), lows]
     if high is not low and (highs := high.tobytes()) != lows:
@@ -227,7 +227,7 @@ def unpack_submission(packed: PackedSubmission) -> Submission:
             packed.acknowledged,
         )
     if n < 0 or form & ~_SUBMISSION_FORMS:
-        raise ValueError("no such form of a submission")
+        raise ValueError("unknown submission format")
     # What is left beside the columns of known lengths belongs to ranges: one for each message,
     # unless their offsets say otherwise.
     known = 8 * (n + 1)
@@ -236,9 +236,9 @@ def unpack_submission(packed: PackedSubmission) -> Submission:
     n_words = (size - known) >> 3
     n_ranges = n_words >> 1 if form & _SPANS else n_words
     if size < known or known + 8 * n_ranges * (2 if form & _SPANS else 1) != size:
-        raise ValueError("columns of other lengths than their form says")
+        raise ValueError("column lengths do not match the submission's format")
     if n_ranges != n and not form & _RANGES:
-        raise ValueError("ranges of other messages")
+        raise ValueError("the ranges do not match the submission's messages")
     payloads = np.frombuffer(data, _INT64, n + 1)
     at = 8 * (n + 1)
     high = low = np.frombuffer(data, _UINT64, n_ranges, at)
@@ -291,9 +291,9 @@ def pack_delivery(part: Delivery) -> PackedDelivery:
     n = len(number)
     types = number.dtype, position.dtype, kind.dtype, table.dtype, scope.dtype, payloads.dtype
     if types != _DELIVERY_TYPES:
-        raise TypeError("a column of another type does not travel")
+        raise TypeError("cannot serialise a delivery: a column has the wrong type")
     if not len(position) == len(kind) == len(table) == len(scope) == n == len(payloads) - 1:
-        raise TypeError("columns of other lengths do not travel")
+        raise TypeError("cannot serialise a delivery: column lengths are inconsistent")
     kinds = kind.tobytes()
     form, parts = _kind_of(kinds), [payloads.tobytes(), number.tobytes(), position.tobytes()]
     if not _ZEROS_8.is_in(scopes := scope.tobytes()):
@@ -343,10 +343,10 @@ def unpack_delivery(packed: PackedDelivery) -> Delivery:
             packed.config,
         )
     if n < 0 or form & ~_DELIVERY_FORMS:
-        raise ValueError("no such form of a delivery")
+        raise ValueError("unknown delivery format")
     n_words = 3 * n + 1 + (n if form & _SCOPES else 0) + (n if form & _TABLES else 0)
     if 8 * n_words + (0 if form & _KIND else n) != len(data):
-        raise ValueError("columns of other lengths than their form says")
+        raise ValueError("column lengths do not match the delivery's format")
     words = np.frombuffer(data, _INT64, n_words)
     at = 3 * n + 1
     if form & _SCOPES:

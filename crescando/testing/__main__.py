@@ -1,4 +1,4 @@
-"""The simulator on the command line: ``python -m crescando.testing COMMAND``."""
+"""Run, replay and shrink deterministic simulations."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from crescando.types import ProcessId
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a command; gives 1 if something is wrong with a seed."""
+    """Run a command and return its exit status, which is 1 if a seed fails."""
     parser = argparse.ArgumentParser(prog="python -m crescando.testing", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
     one = argparse.ArgumentParser(add_help=False)
@@ -36,7 +36,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     again.add_argument("seed", type=int)
     again.add_argument("--trace", action="store_true", help="print what was learned and delivered")
     again.add_argument("--messages", action="store_true", help="print every message; ecast only")
-    every = commands.add_parser("soak-elastic", help="crash someone at each step of each transformation")
+    every = commands.add_parser("soak-elastic", help="crash a process at each stage of each ring change")
     every.add_argument("--rounds", type=_at_least_one, default=200)
     every.add_argument("--workers", type=_at_least_one, default=2)
     less = add("shrink", help="find the fewest faults under which a seed fails")
@@ -53,7 +53,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         return _shrink(given.world, given.seed)
     if given.trace or given.messages:
         if given.world != "ecast":
-            parser.error("only the world 'ecast' prints its trace")
+            parser.error("--trace and --messages require --world ecast")
         return _replay_in_full(given.seed, messages=given.messages)
     verdict = WORLDS[given.world].attempt(given.seed)
     print(describe_verdict(verdict))
@@ -73,7 +73,7 @@ def _shrink(world: str, seed: int) -> int:
         print(f"seed {seed} does not fail")
         return 0
     least = shrink(lambda faults: attempt(seed, faults=faults), verdict.faults)
-    print(f"{len(verdict.faults)} faults, of which it takes {len(least.faults)}:")
+    print(f"{len(verdict.faults)} faults, reduced to {len(least.faults)}:")
     print(describe_verdict(least))
     return 1
 
@@ -81,7 +81,7 @@ def _shrink(world: str, seed: int) -> int:
 def _at_least_one(text: str) -> int:
     number = int(text)
     if number < 1:
-        raise argparse.ArgumentTypeError(f"{number} is less than one")
+        raise argparse.ArgumentTypeError(f"must be at least 1, not {number}")
     return number
 
 

@@ -1,8 +1,7 @@
-"""A pytest plug-in: users' own Configs under the simulated order.
+"""A pytest plug-in that tests a routing Config in the ordering simulation.
 
-Marks a test with ``@pytest.mark.order_seeds(200)`` and takes the fixture
-``simulate_order``: called with a `Scenario`, it runs that many seeds and fails
-the test with the shortest schedule of the first seed that goes wrong.
+Mark a test with ``@pytest.mark.order_seeds(200)`` and call the ``simulate_order`` fixture with a
+`Scenario`. It runs that many seeds and reports the minimal fault schedule of the first one that fails.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ SimulateOrder = Callable[[Scenario], int]
 
 
 def pytest_configure(config: pytest.Config) -> None:
-    """Make the marker known."""
+    """Register the ``order_seeds`` marker."""
     config.addinivalue_line(
-        "markers", "order_seeds(n, first=0): how many seeds of the simulated order `simulate_order` runs"
+        "markers", "order_seeds(n, first=0): number of seeds that `simulate_order` runs, and the first seed"
     )
 
 
 @pytest.fixture
 def simulate_order(request: pytest.FixtureRequest) -> Iterator[SimulateOrder]:
-    """Give a function that runs a `Scenario` under many seeds, and gives how many messages were ordered.
+    """Return a function that simulates a `Scenario` and returns the number of messages ordered.
 
     Raises
     ------
     pytest.fail.Exception
-        If a seed has a violation; the text holds its shortest schedule, and how to run that seed alone.
+        If a seed violates an invariant. The message shows the minimal fault schedule and how to rerun it.
     """
     marker = request.node.get_closest_marker("order_seeds")
     seeds = _seeds_of(*marker.args, **marker.kwargs) if marker is not None else range(SEEDS)
@@ -58,7 +57,7 @@ def simulate(seeds: range, scenario: Scenario) -> int:
         verdict = run(seed)
         if not verdict.is_correct:
             least = shrink(lambda faults, seed=seed: run(seed, faults=faults), verdict.faults)  # type: ignore[misc]
-            again = f"this seed alone: @pytest.mark.order_seeds(1, first={seed})"
+            again = f"rerun this seed: @pytest.mark.order_seeds(1, first={seed})"
             pytest.fail(f"{type(scenario).__qualname__}: {describe_verdict(least)}\n{again}", pytrace=False)
         n_messages += verdict.counted["appended"]
     return n_messages
@@ -66,5 +65,5 @@ def simulate(seeds: range, scenario: Scenario) -> int:
 
 def _seeds_of(n: Any, first: Any = 0) -> range:
     if int(n) < 1:
-        raise pytest.UsageError("order_seeds(n, first=0): a test that runs no seed shows nothing")
+        raise pytest.UsageError("order_seeds(n, first=0): n must be at least 1")
     return range(int(first), int(first) + int(n))

@@ -45,8 +45,8 @@ def test_a_quorum_of_each_membership_from_an_instance_on_is_needed() -> None:
 @pytest.mark.parametrize(
     ("change", "reason"),
     [
-        (Change(0, add=R2), "a member already"),
-        (Change(0, remove=R4), "no member"),
+        (Change(0, add=R2), "already a member"),
+        (Change(0, remove=R4), "not a member"),
         (Change(1, add=R4), "0 is the newest"),
         (Change(0), "exactly one member"),
         (Change(0, add=R4, remove=R1), "exactly one member"),

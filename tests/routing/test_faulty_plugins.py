@@ -48,7 +48,7 @@ def reasons(config: Any) -> list[str]:
 
 @pytest.mark.parametrize("plugin", [Haunted, HauntedRuns])
 def test_messages_for_a_stranger_are_refused_and_the_others_routed(plugin: type[Haunted]) -> None:
-    told = f"routing plug-in {plugin.__qualname__} names storage/ghost#0, which is no member"
+    told = f"routing plug-in {plugin.__qualname__} names storage/ghost#0, which is not a member"
 
     assert reasons(plugin(MEMBERS)) == [told, ""] * 3
 
@@ -93,7 +93,7 @@ def test_a_suspicion_of_a_stranger_is_refused_and_changes_nothing() -> None:
 
     learned = q.learn(1, Batch((submission([config_message(CLIENT, Suspect(storage(0)))]),)))
 
-    assert q.refused[CLIENT] == {1: "routing plug-in Paranoid names storage/ghost#0, which is no member"}
+    assert q.refused[CLIENT] == {1: "routing plug-in Paranoid names storage/ghost#0, which is not a member"}
     assert q.config == Paranoid(MEMBERS)
     assert not learned.suspected
 

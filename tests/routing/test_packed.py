@@ -169,7 +169,7 @@ def test_a_submission_that_cannot_be_one_does_not_travel(name: str, change: Any)
     batch = msgspec.structs.replace(batch, **{name: change(getattr(batch, name))})
 
     assert fault_of(batch)
-    with pytest.raises(TypeError, match="not travel"):
+    with pytest.raises(TypeError, match="cannot serialise"):
         wire.encode(Route(batch))
 
 
@@ -179,7 +179,7 @@ def test_a_delivery_that_cannot_be_one_does_not_travel(name: str, change: Any) -
     part = delivery(random.Random(3))
     part = msgspec.structs.replace(part, **{name: change(getattr(part, name))})
 
-    with pytest.raises(TypeError, match="not travel"):
+    with pytest.raises(TypeError, match="cannot serialise"):
         wire.encode(Deliver(BALLOT, 3, -1, 9, (part,)))
 
 

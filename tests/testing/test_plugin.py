@@ -146,7 +146,7 @@ def test_sloppy(simulate_order):
             r"SloppyScenario: seed \d+, .* simulated s, trace [0-9a-f]{32}$",
             r"schedule:$",
             r"violations: [1-9]\d*$",
-            r"this seed alone: @pytest\.mark\.order_seeds\(1, first=\d+\)$",
+            r"rerun this seed: @pytest\.mark\.order_seeds\(1, first=\d+\)$",
         ]
     )
     printed = result.stdout.str()
@@ -177,15 +177,13 @@ def test_raising(simulate_order):
     result.stdout.re_match_lines_random(
         [
             r"RaisingScenario: seed 4, ",
-            r".*the run broke down: KeyError\(\"the scenario's own\"\) in draw, .*scenarios\.py:\d+",
-            r"this seed alone: @pytest\.mark\.order_seeds\(1, first=4\)$",
+            r".*the run failed: KeyError\(\"the scenario's own\"\) in draw, .*scenarios\.py:\d+",
+            r"rerun this seed: @pytest\.mark\.order_seeds\(1, first=4\)$",
         ]
     )
 
 
-@pytest.mark.parametrize(
-    ("mark", "complaint"), [("0", "a test that runs no seed shows nothing"), ("", "missing 1 required")]
-)
+@pytest.mark.parametrize(("mark", "complaint"), [("0", "n must be at least 1"), ("", "missing 1 required")])
 def test_a_mark_without_seeds_is_an_error(pytester: pytest.Pytester, mark: str, complaint: str) -> None:
     result = run(
         pytester,
@@ -203,4 +201,4 @@ def test_nothing(simulate_order):
 def test_the_marker_is_explained(pytester: pytest.Pytester) -> None:
     result = run(pytester, "", "--markers")
 
-    result.stdout.fnmatch_lines(["@pytest.mark.order_seeds(n, first=0): how many seeds *"])
+    result.stdout.fnmatch_lines(["@pytest.mark.order_seeds(n, first=0): number of seeds *"])

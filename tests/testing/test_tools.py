@@ -93,7 +93,7 @@ def test_a_replay_prints_what_was_learned_and_delivered(capsys: pytest.CaptureFi
     assert re.search(r"^router/r\d+#1 learned:$", printed, re.MULTILINE)
     assert re.search(r"^ +\d+  member/m\d+#1:\d+-\d+", printed, re.MULTILINE)
     assert re.search(r"^member/m\d+#1 delivered:$", printed, re.MULTILINE)
-    assert re.search(r"^member/m\d+#1 was told up to \d+; not stable: ", printed, re.MULTILINE)
+    assert re.search(r"^member/m\d+#1 received outcomes up to \d+; not stable: ", printed, re.MULTILINE)
     assert " -> " not in printed
 
 
@@ -129,7 +129,7 @@ def test_a_replay_of_a_seed_that_breaks_down_names_its_schedule_and_the_place(
     assert main(["replay", "3"]) == 1
 
     printed = capsys.readouterr().out
-    assert "the run broke down: KeyError('planted') in run_breaking" in printed
+    assert "the run failed: KeyError('planted') in run_breaking" in printed
     assert all(f"choice {fault.choice}" in printed for fault in draw_order_faults(3))
 
 
@@ -141,10 +141,10 @@ def test_a_replay_of_a_seed_that_breaks_down_names_its_schedule_and_the_place(
         ("replay 5 --world moon", "argument --world: invalid choice: 'moon'"),
         ("shrink 5 --world moon", "argument --world: invalid choice: 'moon'"),
         ("soak --world moon", "argument --world: invalid choice: 'moon'"),
-        ("replay 5 --world cluster --trace", "only the world 'ecast' prints its trace"),
-        ("replay 5 --world cluster --messages", "only the world 'ecast' prints its trace"),
-        ("soak --seeds 0", "argument --seeds: 0 is less than one"),
-        ("soak --workers 0", "argument --workers: 0 is less than one"),
+        ("replay 5 --world cluster --trace", "require --world ecast"),
+        ("replay 5 --world cluster --messages", "require --world ecast"),
+        ("soak --seeds 0", "argument --seeds: must be at least 1, not 0"),
+        ("soak --workers 0", "argument --workers: must be at least 1, not 0"),
         ("dream", "invalid choice: 'dream'"),
         ("", "the following arguments are required: command"),
     ],
@@ -179,7 +179,7 @@ def test_shrinking_prints_the_least_schedule(
     assert main(["shrink", str(shy_seed)]) == 1
 
     printed = capsys.readouterr().out
-    n_all, n_least = map(int, re.findall(r"^(\d+) faults, of which it takes (\d+):", printed)[0])
+    n_all, n_least = map(int, re.findall(r"^(\d+) faults, reduced to (\d+):", printed)[0])
     assert n_all == len(draw_order_faults(shy_seed))
     assert printed.count("  choice ") == n_least <= n_all
     assert re.search(r"^violations: [1-9]", printed, re.MULTILINE)
@@ -192,7 +192,7 @@ def test_a_seed_that_breaks_down_can_be_cut_down_too(
 
     assert main(["shrink", "3"]) == 1
 
-    assert re.match(r"\d+ faults, of which it takes 1:", capsys.readouterr().out)
+    assert re.match(r"\d+ faults, reduced to 1:", capsys.readouterr().out)
 
 
 # Soak.
@@ -272,7 +272,7 @@ def test_a_soak_goes_on_after_a_seed_that_breaks_down(
     printed = capsys.readouterr().out
     assert printed.startswith("60 seeds, ")
     assert "violations: 20 seeds" in printed
-    assert "seed 57: the run broke down: KeyError('planted')" in printed
+    assert "seed 57: the run failed: KeyError('planted')" in printed
 
 
 def test_a_soak_whose_worker_dies_does_not_pass(monkeypatch: pytest.MonkeyPatch) -> None:

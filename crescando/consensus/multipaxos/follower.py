@@ -207,7 +207,7 @@ class Follower(ABC, Generic[V]):
         if self.attestations.differs(agreed):
             assert agreed is not None
             self._out.stop = (
-                f"its state after instance {agreed.instance} differs from that of most routers: "
+                f"this router's state after instance {agreed.instance} differs from the majority's: "
                 "the routing plug-in is not deterministic"
             )
 

@@ -1,22 +1,17 @@
-"""One router's member of Multi-Paxos: who leads, what it proposes, and when.
+"""A Multi-Paxos member: leader election, proposals and timers.
 
-Rules of the file: roles decide, this file only carries their words between
-members and keeps time, for a member that leads or might; what every member
-does is in `Follower`. Leadership is an optimisation: two leaders at once are
-safe, since only quorums decide. Steady state is one round trip from the
-leader, over a window of open instances (RB13 §4.4, §5.6). Sessions are
-FIFO and lose nothing while they last, so whatever a session's end may have
-lost is said again when the next one begins, and nothing is ever re-sent by a
-timer.
+`Follower` implements the behaviour common to all members, and `Reconfiguration` handles joins and
+removals. In the steady state, a decision takes one round trip from the leader, with a window of
+instances open at once.
 
-Membership is part of the order (`Memberships`): with alpha the window, nobody
-proposes or accepts in instance j before having learned j - alpha, and so
-everybody knows by whom j is decided. Who joins and leaves, and how, is in
-`Reconfiguration`; who leads, in this file.
+Invariants:
 
-Election: a member that hears no leader for the election time *canvasses*
-(pre-vote); only if a majority would promise does it open a ballot, so that a
-cut-off or paused member never unseats a working leader.
+- Only quorums decide, so two simultaneous leaders are safe.
+- Connections are FIFO and lossless while open. Messages are resent on reconnection, never by a timer.
+- Membership changes are logged. With a window of alpha, no member proposes or accepts instance j before
+  learning instance j - alpha, so it knows which membership decides j.
+- A member opens a ballot only after winning a pre-vote, so a partitioned or paused member cannot depose
+  a working leader.
 """
 
 from __future__ import annotations
@@ -64,21 +59,21 @@ FREQUENT: dict[type, str] = {
 
 
 class Replica(Follower[V]):
-    """A member of the group, or one that wishes to be; implements `AtomicBroadcast`.
+    """A current or joining member of a Multi-Paxos group. Implements `AtomicBroadcast`.
 
     Parameters
     ----------
     me : ProcessId
-        An incarnation that was never a member before.
+        An incarnation that has never been a member.
     membership : Membership
-        The first one if it contains `me`. Else the members that are known by
-        hearsay: this router petitions them, and learns from them who the
-        members are.
+        The initial membership, if it contains `me`. Otherwise, the routers to send join requests to,
+        which reply with the current membership.
     timing : PaxosTiming
+        Timeouts and limits.
     rng : random.Random
-        The only source of chance: election jitter.
+        The only source of randomness, used for election jitter.
     epoch : int
-        The cluster epoch; routers of another one are not listened to.
+        The cluster epoch. Routers of other epochs are ignored.
     """
 
     def __init__(
@@ -154,7 +149,7 @@ class Replica(Follower[V]):
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
-        """Begin: the first member campaigns at once, the others if nothing comes of it."""
+        """Start the member. The first member campaigns at once, the others after a timeout."""
         if self._is_informed:
             rank = self.memberships.newest.members.index(self.me)
             self._election.campaign_at_s = now_s + rank * self.timing.election_s
@@ -210,7 +205,7 @@ class Replica(Follower[V]):
 
     def propose(self, value: V) -> int:
         if not self.can_propose():
-            raise RuntimeError("only a leader proposes, within its window; ask can_propose first")
+            raise RuntimeError("only a leader with room in its window can propose; check can_propose() first")
         assert self._leader is not None
         return self._propose(self._leader, value)
 
@@ -221,13 +216,13 @@ class Replica(Follower[V]):
 
     def request_change(self, change: Change) -> str:
         if self._leader is None or not self._leader.is_prepared:
-            return f"{self.me} does not lead"
+            return f"{self.me} is not the leader"
         if self._has_change_in_flight(self._leader):
             return "another change is in flight"
         fault = self.memberships.fault_of(change)
         after = Membership(0, self.memberships.members_after(change))
         if not fault and not after.is_quorum(self._connected | {self.me}):
-            fault = f"no majority of the {len(after.members)} members that this leads to can be reached"
+            fault = f"no majority of the {len(after.members)} members of the new membership can be reached"
         if not fault and not self.can_propose():
             fault = "the window is full"
         if not fault:
@@ -242,7 +237,7 @@ class Replica(Follower[V]):
         self._send(peer, Snapshot(instance, state, self.memberships.encode()))
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take one message of a router; one of a former member or of another epoch is not listened to."""
+        """Handle a message from a router, ignoring former members and other epochs."""
         self.is_quiet = False
         frequent = FREQUENT.get(type(message))
         if (

@@ -1,4 +1,4 @@
-"""The times and limits of one member."""
+"""Timeouts and limits of Multi-Paxos."""
 
 from __future__ import annotations
 
@@ -7,28 +7,26 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class PaxosTiming:
-    """Times and limits of one member.
+    """Timeouts and limits of one Multi-Paxos member.
 
     Parameters
     ----------
     heartbeat_s : float
-        Spacing of a leader's heartbeats.
+        Interval between the leader's heartbeats, in seconds.
     election_s : float
-        Silence after which a leader is doubted, longer if its heartbeats are
-        irregular; also how long a leader may go without a majority's answers
-        before it steps down.
+        Time without a heartbeat before a follower suspects the leader; extended if heartbeats are
+        irregular. A leader steps down if no majority replies for this long.
     removal_s : float
-        Silence after which a member is removed.
+        Time after which an unresponsive member is removed.
     minimum : int
-        Members that the removal of silent ones leaves at least. Two tolerate as
-        little as three of which one is dead, and let a third one come.
+        Group size below which unresponsive members are not removed. Two members are as fault-tolerant
+        as three of which one has failed, and leave room for a replacement.
     window : int
-        Instances that may be open at once; also the distance from a change of the
-        membership to the first instance that it governs, and so the same at all
-        members.
+        Maximum number of open instances. A membership change takes effect this many instances later,
+        so the value must be the same on all members.
     lag, lag_bytes : int
-        Learned instances, and their bytes, kept for members that have not learned
-        them; one that lags further gets a snapshot instead.
+        Maximum number and size of the learned instances retained for lagging members. A member that
+        lags further receives a snapshot.
     """
 
     heartbeat_s: float = 0.1

@@ -93,7 +93,7 @@ class Application:
             If their sender or numbers are not the next ones of this process.
         """
         if submission.sender != self.me or submission.first != self.next_number:
-            raise ValueError("messages are submitted once, in order, by their sender")
+            raise ValueError("messages must be submitted once, in order, by their sender")
         self.next_number = submission.last + 1
         self._outgoing.add(submission)
 
@@ -216,14 +216,14 @@ class Application:
         if message.ballot < self.ballot:
             self.fenced += 1
             self._out.send.append((peer, Fenced(self.ballot)))
-            refusal = "its router leads no more"
+            refusal = "the router that sent the read is no longer the leader"
         else:
             self.ballot = message.ballot
             if self.delivered > message.position:
-                refusal = "it came behind a later position"
+                refusal = "the read arrived after a later log position was delivered"
             elif message.previous > self.delivered:
                 self._out.reset.append(peer)
-                refusal = "what comes before it is missing"
+                refusal = "messages that precede the read are missing"
             else:
                 self.delivered = message.position
         self._events.append(ReadsEvent(message.position, message.parts, refusal))

@@ -1,4 +1,4 @@
-"""How much a router may hold, in bytes, messages and seconds."""
+"""Memory, batch and time limits of a router."""
 
 from __future__ import annotations
 
@@ -18,47 +18,45 @@ LEAST_CREDIT_BYTES = 64 << 10
 
 @dataclass(frozen=True, slots=True)
 class RouterLimits:
-    """Bounds of one router.
+    """Limits of one router.
+
+    A message is *unstable* until its destinations have confirmed it.
 
     Parameters
     ----------
     batch_messages, batch_bytes : int
-        What one instance holds at most (one larger message is still taken).
+        Maximum size of one consensus instance. A single larger message is still accepted.
     window_bytes : int
-        Unstable bytes of data above which no data is proposed.
+        Size of unstable data messages above which no more are proposed.
     reserve_bytes : int
-        Unstable bytes of configuration messages above which none is proposed;
-        data has no part in them.
+        The same limit for configuration messages, which are counted separately from data.
     credit_bytes : int
-        Sent and unconfirmed bytes above which a destination is sent no more.
+        Sent but unconfirmed bytes above which sending to a destination pauses.
     sender_bytes : int
-        Unstable bytes that one sender is granted at most. All senders together
-        are granted one window, and less when it fills.
+        Maximum unstable bytes granted to one sender. All senders share one window, and their grants
+        shrink as it fills.
     lag_bytes : int
-        Unconfirmed bytes above which nothing more is proposed for a
-        destination; whole instances count, since they are kept for it.
+        Unconfirmed bytes above which nothing more is proposed for a destination. Whole instances
+        count, because they are retained for it.
     max_lag_s : float
-        Time without any confirmation after which a destination that owes one
-        is reported to the supers.
+        Time after which a destination that owes a confirmation and sends none is reported to the supers.
     pulse_s : float
-        Spacing of the leader's signs of life to application processes.
+        Interval between the leader's heartbeats to application processes.
     leaderless_s : float
-        Time without a leader that a majority backs, after which application
-        processes are told, and how long snapshot reads are held; at least two
-        election times.
+        Time without a majority-backed leader before application processes are notified, and the
+        maximum time that snapshot reads are held. At least twice the election timeout.
     client_reads, client_read_bytes : int
-        Snapshot reads that wait for one client at most, one larger message apart.
-        Twice what a client process lets be open by itself.
+        Maximum number and size of queued snapshot reads per client. A single larger message is still
+        accepted. The defaults are twice the client's own limits.
     reads, read_bytes : int
-        Snapshot reads that wait for all clients together.
+        Maximum number and size of queued snapshot reads for all clients.
     queued_read_bytes : int
-        Snapshot reads that wait for one destination whose credit is used up.
+        Maximum size of the snapshot reads queued for a destination that has no credit left.
     eager_messages, eager_bytes : int
-        While an instance is open, so much must wait before the next one is
-        proposed: under load batches grow by themselves.
+        Backlog required to propose another instance while one is open, so that batches grow under load.
     slice_instances, slice_messages : int
-        What a new leader routes in one turn of what it left unrouted as a follower: it ends with
-        the instance that reaches one of these, after some 10 ms. A small part of an election time.
+        How much of its unrouted backlog a new leader routes per turn. The defaults take about 10 ms;
+        a turn must stay well below the election timeout.
     """
 
     batch_messages: int = 8192
@@ -83,22 +81,21 @@ class RouterLimits:
 
     @property
     def undecided(self) -> int:
-        """Messages of one sender that may be undecided: twice what its credit allows.
+        """The maximum number of undecided messages per sender, twice what its credit allows.
 
-        What was refused or lost is remembered until the sender has been told:
-        this bounds how much that is.
+        This bounds the refusals and losses that a router retains until it has reported them.
         """
         return 2 * (self.sender_bytes + CONFIG_CREDIT_BYTES) // HEADER_BYTES
 
     def credit(self, held_bytes: int, n_senders: int) -> int:
-        """Give the unstable bytes that a sender is granted.
+        """Return the number of unstable bytes granted to a sender.
 
         Parameters
         ----------
         held_bytes : int
-            What the router holds now, waiting or unstable.
+            Queued and unstable bytes that the router holds.
         n_senders : int
-            Among how many the window is divided.
+            Number of senders that share the window.
         """
         share = self.window_bytes // max(1, n_senders)
         # All of it up to half a window, then ever less.

@@ -41,8 +41,8 @@ C = TypeVar("C", bound=Config)
 
 _IDLE, _BUSY, _FULL, _UNREACHABLE = 0, 1, 2, 3
 
-_NOBODY = Refusal("no owner of some range has a session with the router")
-_CROWDED = Refusal("too many reads wait for an owner of some range")
+_NOBODY = Refusal("no owner of a requested range is connected to the router")
+_CROWDED = Refusal("too many reads are queued for an owner of a requested range")
 _REFUSALS = {_FULL: _CROWDED, _UNREACHABLE: _NOBODY}
 _PASSING = frozenset(_REFUSALS.values())
 
@@ -117,9 +117,9 @@ class Reads(Generic[C]):
         if reads.sender != client or fault_of(reads) or (reads.kind != MessageKind.READ).any():
             return False
         if not is_led:
-            self._refuse(client, _numbers(reads), "this router does not lead")
+            self._refuse(client, _numbers(reads), "this router is not the leader")
         elif not self.allowance.admits(client, len(reads), reads.n_bytes):
-            self._refuse(client, _numbers(reads), "too many reads wait at the router", pauses=True)
+            self._refuse(client, _numbers(reads), "too many reads are queued at the router", pauses=True)
         else:
             due_s = now_s + self.limits.leaderless_s
             self._held.setdefault(client, deque()).append(_Held(inject, proof, due_s))
@@ -136,7 +136,7 @@ class Reads(Generic[C]):
         for queued in self.waiting.pop(peer, ()):
             self._discount(queued)
             for part in queued.parts:
-                self._refuse(part.sender, part.number.tolist(), f"the session with {peer} ended")
+                self._refuse(part.sender, part.number.tolist(), f"the connection to {peer} was closed")
 
     def change_leadership(self) -> None:
         """Begin afresh: nothing that was asked under another leadership is answered."""
@@ -172,7 +172,7 @@ class Reads(Generic[C]):
                 self._route(self._release(queue).reads, mseq, outboxes, parts)
             while queue and now_s >= queue[0].due_s:
                 numbers = _numbers(self._release(queue).reads)
-                self._refuse(client, numbers, "the router could not serve it in time")
+                self._refuse(client, numbers, "the read timed out at the router")
         for process, given in parts.items():
             queued = _Queued(_reached(mseq), tuple(given), sum(part.n_bytes for part in given))
             self.waiting.setdefault(process, deque()).append(queued)

@@ -88,11 +88,11 @@ def admitted(
     match body:
         case Leave(process):
             if process != sender:
-                raise Refusal(f"{sender} cannot leave for {process}")
+                raise Refusal(f"{sender} cannot leave on behalf of {process}")
             if process in ring.processes:
                 raise Refusal(f"{process} cannot leave while it holds a ring position")
             if any(process in change.parties() for change in changes):
-                raise Refusal(f"{process} cannot leave while it has a part in a change of the keyspace")
+                raise Refusal(f"{process} cannot leave while it takes part in a keyspace change")
         case Suspect(accused) | Trust(accused):
             _check_voter(sender, accused, membership)
         case CreateTable() | DropTable() | AddColumn() | DropColumn():
@@ -103,16 +103,16 @@ def admitted(
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change the keyspace: only clients and supers may")
             if predecessor != layout:
-                raise Refusal("the change was planned for a layout that is not the present one; plan again")
+                raise Refusal("the change was planned for an outdated layout; plan again")
             begun(body, MessageId(sender, message.number), ring, changes, membership)
         case Ready(wanted, copy):
             copies = changes[place_of(changes, wanted)].copies
             if not 0 <= copy < len(copies) or copies[copy].receiver != sender:
-                raise Refusal(f"{sender} is not the receiver of copy {copy}")
+                raise Refusal(f"{sender} is not the receiver of range transfer {copy}")
         case DropChange(wanted, _):
             change = changes[place_of(changes, wanted)]
             if sender.role == "storage" and sender not in change.parties():
-                raise Refusal(f"{sender} has no part in that change")
+                raise Refusal(f"{sender} does not take part in that change")
         case Pin():
             _check_pin(sender, body, catalog)
         case Denied(reason):
@@ -124,12 +124,12 @@ def admitted(
 
 def _check_pin(sender: ProcessId, body: Pin, catalog: Catalog) -> None:
     if sender.role != "client":
-        raise Refusal(f"{sender} is no client, and only clients pin tables")
+        raise Refusal(f"{sender} is not a client; only clients can pin tables")
     if not 0 < len(set(body.tables)) == len(body.tables):
-        raise Refusal("a pin names at least one table, and each once")
+        raise Refusal("a pin must name at least one table, without duplicates")
     if not 0 < body.lease_s <= LEASE_S_MAX:
         raise Refusal(
-            f"a pin's lease lasts more than 0 and at most {LEASE_S_MAX:.0f} s, not {body.lease_s} s"
+            f"a pin's lease must be more than 0 and at most {LEASE_S_MAX:.0f} s, not {body.lease_s} s"
         )
     for table in body.tables:
         if catalog.by_id(table) is None:
@@ -138,21 +138,21 @@ def _check_pin(sender: ProcessId, body: Pin, catalog: Catalog) -> None:
 
 def _check_join(message: Message, process: ProcessId, membership: Membership, ring: Ring) -> None:
     if process != message.sender:
-        raise Refusal(f"{message.sender} cannot join for {process}")
+        raise Refusal(f"{message.sender} cannot join on behalf of {process}")
     if process in membership:
-        raise Refusal(f"{process} is a member already")
+        raise Refusal(f"{process} is already a member")
     if process.role not in ROLES:
         raise Refusal(f"a process of role {process.role!r} cannot join")
     # Whoever was expelled must not come back as the old member, of which a ring position
     # or a number above 1 is the trace.
     if message.number != 1 or process in ring.processes:
-        raise Refusal(f"{process} has been a member; it must join as a new incarnation")
+        raise Refusal(f"{process} was a member before; it must join as a new incarnation")
 
 
 def _check_voter(sender: ProcessId, accused: ProcessId, membership: Membership) -> None:
     if sender.role != "super":
-        raise Refusal(f"{sender} is no super, and only supers vote")
+        raise Refusal(f"{sender} is not a super; only supers vote")
     if accused == sender:
-        raise Refusal(f"{sender} cannot vote about itself; it may leave")
+        raise Refusal(f"{sender} cannot vote about itself; it can leave instead")
     if accused not in membership:
-        raise Refusal(f"{accused} is no member")
+        raise Refusal(f"{accused} is not a member")

@@ -92,7 +92,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _with_table(self, schema: TableSchema) -> Catalog:
         if any(table.name == schema.name for table in self.tables):
-            raise Refusal(f"a table named {schema.name!r} exists already")
+            raise Refusal(f"a table named {schema.name!r} already exists")
         table = _checked(_canonical(schema.with_ids(self.next_table)))
         return Catalog((*self.tables, table), (*self.next_columns, len(table.columns)), self.next_table + 1)
 

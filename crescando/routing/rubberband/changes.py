@@ -99,7 +99,9 @@ def place_of(changes: Changes, wanted: MessageId) -> int:
     for index, change in enumerate(changes):
         if change.id == wanted:
             return index
-    raise Refusal(f"change {wanted.number} of {wanted.sender} is not under way: it has ended or was dropped")
+    raise Refusal(
+        f"change {wanted.number} of {wanted.sender} is not in progress: it has completed or was dropped"
+    )
 
 
 def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, membership: Membership) -> Changes:
@@ -122,7 +124,7 @@ def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, member
     _check_copies(body.copies, difference, membership.storages, able)
     orphan = unowned(difference.after, membership)
     if orphan is not None:
-        raise Refusal(f"{orphan} would hold nobody who lives")
+        raise Refusal(f"{orphan} would have no live replica")
     _check_lives(body.transformation, difference, membership.storages)
     rings = (target_of(ring, changes[:n]) for n in range(len(changes) + 1))
     cuts = tuple(sorted({border for each in (*rings, difference.after) for border in each.ids}))
@@ -139,7 +141,7 @@ def _check_newcomer(transformation: Transformation, ring: Ring, membership: Memb
         case _:
             return
     if process not in membership.storages:
-        raise Refusal(f"{process} is no member; start it, and it joins on standby")
+        raise Refusal(f"{process} is not a member; start it so that it joins as a standby")
 
 
 def _check_copies(
@@ -153,27 +155,27 @@ def _check_copies(
     }
     for sender, receiver, scope in map(msgspec.structs.astuple, copies):
         pieces = difference.pieces_of(scope)
-        told = f"the copy of {len(scope)} ranges from {sender} to {receiver}"
+        told = f"the transfer of {len(scope)} ranges from {sender} to {receiver}"
         if not pieces or difference.scope(pieces) != scope:
-            raise Refusal(f"{told} is not cut where partitions begin")
+            raise Refusal(f"{told} is not aligned with partition boundaries")
         if not {sender, receiver} <= able:
-            raise Refusal(f"{told} is between processes of which one has failed or answers no more")
+            raise Refusal(f"{told} involves a process that has failed or is not responding")
         if sender == receiver or pieces & ~difference.held(sender):
-            raise Refusal(f"{told} is not the sender's to give")
+            raise Refusal(f"{told} includes ranges that the sender does not own")
         if pieces & ~wanted.get(receiver, 0):
-            raise Refusal(f"{told} is more than the receiver needs, or was told before")
+            raise Refusal(f"{told} includes ranges that the receiver does not need or that are listed twice")
         wanted[receiver] &= ~pieces
     for process, missing in wanted.items():
         if missing:
             low, high = difference.scope(missing)[0]
-            raise Refusal(f"nobody copies ring range [{low}, {high}] to {process}; plan again")
+            raise Refusal(f"no transfer copies ring range [{low}, {high}] to {process}; plan again")
 
 
 def _check_lives(
     transformation: Transformation, difference: Difference, storages: frozenset[ProcessId]
 ) -> None:
     """See that of no range fewer copies live afterwards, unless that is wished for."""
-    mend = "replace what has failed first"
+    mend = "replace the failed processes first"
     if isinstance(transformation, Contract):
         if transformation.force:
             return
@@ -188,8 +190,8 @@ def _check_lives(
         then = sum(mask >> place & 1 for mask in after)
         if then < now:
             raise Refusal(
-                f"ring range [{low}, {high}] would have {then} copies that live instead of {now}, "
-                f"since others that are to hold it have failed; {mend}"
+                f"ring range [{low}, {high}] would have {then} live replicas instead of {now}, because "
+                f"some of its new owners have failed; {mend}"
             )
 
 

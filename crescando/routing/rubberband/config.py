@@ -368,7 +368,7 @@ class Rubberband:
         if not self.is_member(sender):
             return NOWHERE
         if sender.role != "client":
-            return Refusal(f"{sender} is no client, and only clients read and write")
+            return Refusal(f"{sender} is not a client; only clients can read and write")
         return None
 
     def _cover(self) -> Cover:

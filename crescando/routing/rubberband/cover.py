@@ -157,7 +157,7 @@ class Cover:
             if start == _WRITE:
                 route = self._write(arcs)
             elif start == _UNAVAILABLE:
-                route = self._refusal(arcs, self._unreadable, "no replica answers")
+                route = self._refusal(arcs, self._unreadable, "no replica is responding")
             else:
                 route = self._read(arcs, start, turn)
             if len(self._routes) >= ROUTES_KEPT_MAX:
@@ -168,7 +168,7 @@ class Cover:
     def _write(self, arcs: int) -> Route:
         primaries = self.ring.primaries_of(arcs)
         if primaries & self._unwritable:
-            return self._refusal(arcs, self._unwritable, "a replica that must be written does not answer")
+            return self._refusal(arcs, self._unwritable, "a replica that must be written is not responding")
         reports = {
             process: self._scope(arcs, primaries & self._reports[k])
             for k, process in enumerate(self.ring.processes)

@@ -35,7 +35,7 @@ from crescando.routing.rubberband.messages import (
 )
 from crescando.types import ProcessId, Scope
 
-AFTERWARDS = "it was planned behind a change that was dropped"
+AFTERWARDS = "it depends on a change that was dropped"
 """Why a change is dropped although nothing is wrong with it."""
 
 
@@ -113,11 +113,11 @@ def _reason(change: Change, body: object, after: Rubberband) -> str:
         return body.reason
     gone = sorted(change.parties() - after.storages)
     if gone:
-        return f"{gone[0]} is out"
+        return f"{gone[0]} is no longer a member"
     mute = sorted(change.parties() & after.pending)
     if mute:
-        return f"{mute[0]} does not answer"
-    return "all who were to keep some range have failed"
+        return f"{mute[0]} is not responding"
+    return "all new owners of a range have failed"
 
 
 def _tables(before: Rubberband, after: Rubberband) -> Iterator[Happening]:

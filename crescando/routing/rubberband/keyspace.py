@@ -84,12 +84,12 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
             _check_there(process, placed)
             if len(placed) <= ring.promised and not force:
                 raise SpecError(
-                    f"{process} cannot leave the ring: {ring.promised} replicas need as many processes, "
-                    "and there are no more; expand or replace instead, or force it"
+                    f"{process} cannot leave the ring: too few processes would remain for "
+                    f"{ring.promised} replicas; expand or replace instead, or force it"
                 )
             if len(placed) == 1:
                 raise SpecError(
-                    f"{process} cannot leave the ring: nobody else holds anything; replace it instead"
+                    f"{process} cannot leave the ring: no other process holds data; replace it instead"
                 )
             del placed[process]
         case Replace(process, by):
@@ -111,14 +111,14 @@ def _check_there(process: ProcessId, placed: dict[ProcessId, int]) -> None:
 
 def _check_new(process: ProcessId, placed: dict[ProcessId, int]) -> None:
     if process.role != "storage":
-        raise SpecError(f"{process} is no storage process")
+        raise SpecError(f"{process} is not a storage process")
     if process in placed:
-        raise SpecError(f"{process} has a ring position already")
+        raise SpecError(f"{process} already has a ring position")
 
 
 def _free(at: int, ring: Ring) -> int:
     if not 0 <= at <= RING_MAX:
-        raise SpecError(f"ring position {at} does not lie in [0, {RING_MAX}]")
+        raise SpecError(f"ring position {at} is outside [0, {RING_MAX}]")
     if at in ring.ids:
         raise SpecError(f"ring position {at} is taken by {ring.processes[ring.ids.index(at)]}")
     return at

@@ -181,7 +181,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             Naming the cause.
         """
         if role != _SENDERS.get(type(body), "client"):
-            raise Refusal(f"a {role} may not order {type(body).__name__}")
+            raise Refusal(f"a {role} may not submit {type(body).__name__}")
         known = {table.id: table for table in tables}
         match body:
             case BeginLoad():
@@ -229,11 +229,11 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if body.version != table.version:
             raise Refusal(f"table {table.name!r} has changed since the load was prepared; begin it again")
         if body.write not in WRITES or body.rule not in RULES:
-            raise Refusal(f"no load writes {body.write!r} by the rule {body.rule!r}")
+            raise Refusal(f"loads do not support write mode {body.write!r} with rule {body.rule!r}")
         if not 0 < len(body.job) <= NAME_MAX:
-            raise Refusal(f"a job's name has 1 to {NAME_MAX} characters")
+            raise Refusal(f"a job name must have 1 to {NAME_MAX} characters")
         if not 0 < body.lease_ms <= LEASE_MS_MAX:
-            raise Refusal(f"a lease lasts 1 to {LEASE_MS_MAX} ms")
+            raise Refusal(f"a lease must last 1 to {LEASE_MS_MAX} ms")
         if body.write != "insert" and not table.primary_key and body.write != "overwrite":
             raise Refusal(f"table {table.name!r} has no primary key to {body.write} by")
         _check_columns(body.columns, table)
@@ -245,10 +245,10 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         self, body: CommitLoad | SealLoad | PublishLoad, load: Load, tables: dict[int, TableSchema]
     ) -> None:
         if body.epoch == AT_COMMIT or not 0 < len(body.job) <= NAME_MAX:
-            raise Refusal(f"the end of load {load.id} must name a job, and an epoch of it")
+            raise Refusal(f"ending load {load.id} requires a valid job name and epoch")
         named = _named(load, body)
         if (body.table, body.job, body.epoch) != (named.table, named.job, named.epoch):
-            raise Refusal(f"load {load.id} is one of another table, job or epoch")
+            raise Refusal(f"load {load.id} belongs to another table, job or epoch")
         _check_columns(load.columns, tables[load.table])
         if isinstance(body, PublishLoad):
             if not load.is_sealed:
@@ -256,15 +256,20 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
             return
         attempts = digest_of(winner[:2] for winner in body.winners)
         if load.is_sealed and not (isinstance(body, SealLoad) and load.sealed == attempts):
-            raise Refusal(f"load {load.id} is sealed, with other attempts; publish or abort it")
+            raise Refusal(f"load {load.id} is sealed with different attempts; publish or abort it")
         if isinstance(body, SealLoad) != (load.write == "insert" and load.rule == "fail"):
-            raise Refusal("loads by the rule 'fail' are sealed and published, all others committed")
+            raise Refusal(
+                "a load with rule 'fail' must be sealed and published; any other load must be committed"
+            )
         partitions = [winner.partition for winner in body.winners]
         if len(partitions) > WINNERS_MAX or partitions != sorted(set(partitions)):
-            raise Refusal(f"a load has at most {WINNERS_MAX} partitions, each named once, in order")
+            raise Refusal(f"a load can have at most {WINNERS_MAX} partitions, each named once, in order")
         if any(not _is_attempt(*winner[:2]) for winner in body.winners):
             # An engine would refuse it, and keep for ever what is over here.
-            raise Refusal(f"partitions are numbers up to {PARTITION_MAX}, attempts up to {ATTEMPT_MAX}")
+            raise Refusal(
+                f"partition numbers must be between 0 and {PARTITION_MAX}, and attempt numbers between 0 "
+                f"and {ATTEMPT_MAX}"
+            )
 
     def after(self, body: LoadMessage, at: LoadId) -> Loads:
         """Give the loads after a message that takes effect."""
@@ -382,4 +387,4 @@ def digest_of(attempts: Iterable[tuple[int, int]]) -> bytes:
 def _check_columns(columns: tuple[int, ...], table: TableSchema) -> None:
     known = {column.id for column in table.columns}
     if not columns or len(set(columns)) != len(columns) or not known.issuperset(columns):
-        raise Refusal(f"table {table.name!r} lacks a column that the load writes, or it is named twice")
+        raise Refusal(f"table {table.name!r} lacks a column that the load writes, or a column is named twice")

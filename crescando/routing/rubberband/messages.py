@@ -1,8 +1,7 @@
-"""Configuration messages: what changes a `Rubberband` configuration (RB13 §6.4).
+"""Messages that change a `Rubberband` configuration.
 
-Rules of the file: a message is a frozen value with a tag of its own on the wire;
-decoding checks types and nothing else, and what a message *means* is decided by
-the configuration at the message's prefix.
+Each message is an immutable value with its own wire tag. Decoding checks only types; the configuration
+at the message's log position determines its effect.
 """
 
 from __future__ import annotations
@@ -41,7 +40,7 @@ class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
 
 
 class Suspect(msgspec.Struct, frozen=True, array_like=True, tag="suspect"):
-    """A super votes that a member has failed."""
+    """A super's vote that a member has failed."""
 
     accused: ProcessId
 
@@ -64,7 +63,7 @@ class CreateTable(msgspec.Struct, frozen=True, array_like=True, tag="create"):
 
 
 class DropTable(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
-    """DropChange a table by name."""
+    """Drop a table by name."""
 
     name: str
 
@@ -77,7 +76,7 @@ class AddColumn(msgspec.Struct, frozen=True, array_like=True, tag="add_column"):
 
 
 class DropColumn(msgspec.Struct, frozen=True, array_like=True, tag="drop_column"):
-    """DropChange a column that is no key."""
+    """Drop a column that is not part of a key."""
 
     table: str
     column: str
@@ -263,17 +262,17 @@ _DECODER: msgspec.msgpack.Decoder[ConfigMessage] = msgspec.msgpack.Decoder(Confi
 
 
 def encode_message(message: ConfigMessage) -> bytes:
-    """Give the payload that carries a configuration message."""
+    """Encode a configuration message as a payload."""
     return _ENCODER.encode(message)
 
 
 def decode_message(payload: bytes) -> ConfigMessage:
-    """Give the configuration message that a payload carries.
+    """Decode a configuration message from a payload.
 
     Raises
     ------
     RemoteProtocolError
-        If it carries none.
+        If the payload is malformed.
     """
     try:
         return _DECODER.decode(payload)

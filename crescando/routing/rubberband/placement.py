@@ -51,7 +51,7 @@ class Weights:
 
     def __post_init__(self) -> None:
         if not self.ranges or self.ranges[0].low != 0 or self.ranges[-1].high != RING_MAX:
-            raise ValueError("the ranges are not the whole ring")
+            raise ValueError("the ranges do not cover the whole ring")
         object.__setattr__(self, "_starts", tuple(low for low, _ in self.ranges))
         object.__setattr__(self, "_rows_before", (0, *accumulate(self.rows)))
         object.__setattr__(self, "_bytes_before", (0, *accumulate(self.n_bytes)))

@@ -124,8 +124,8 @@ def _receivers(
             continue
         if process in silent:
             raise SpecError(
-                f"{process} does not answer, and would have to receive rows; "
-                "wait until it answers, or choose another change"
+                f"{process} would have to receive rows but is not responding; wait until it responds, "
+                "or choose another change"
             )
         held = {sender: difference.held(sender) & gained for sender in live if sender != process}
         held = {sender: pieces for sender, pieces in held.items() if pieces}
@@ -135,8 +135,8 @@ def _receivers(
         if missing:
             low, high = difference.scope(missing)[0]
             raise SpecError(
-                f"{process} needs ring range [{low}, {high}], of which no replica lives; "
-                "wait until one of its owners answers"
+                f"{process} needs ring range [{low}, {high}], which has no live replica; wait until "
+                "one of its owners responds"
             )
         receivers.append((process, list(minimal_covers(gained, held))))
     return receivers

@@ -89,8 +89,8 @@ class Ring:
             )
         if self.replication != min(self.promised, len(self.processes)):
             raise SpecError(
-                f"of {self.promised} replicas that are promised {len(self.processes)} processes do not keep "
-                f"{self.replication}"
+                f"replication {self.replication} is inconsistent with a target of {self.promised} "
+                f"replicas on {len(self.processes)} processes"
             )
         if len(self.ids) != len(self.processes):
             raise SpecError(f"{len(self.ids)} ring ids were given for {len(self.processes)} processes")

@@ -27,7 +27,7 @@ _DATA = bytes((MessageKind.READ, MessageKind.WRITE))
 ROWS_MAX = 4096
 """Messages whose bit rows are made at once, to bound memory to this times the arcs."""
 
-MALFORMED = "a data message names at least one ring range, none of them empty"
+MALFORMED = "a data message must name at least one ring range, and no empty range"
 """Why a message without a proper range is refused."""
 
 
@@ -51,7 +51,7 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
             return known
     kinds = batch.kind[start:stop]
     if kinds.tobytes().strip(_DATA):
-        raise ValueError("only data messages are routed in runs")
+        raise ValueError("only data messages can be routed in batches")
     is_point, arc = _points(cover, batch, start, stop)
     # A point message's code is its arc and either 0, to write, or 1 + the choice among the owners.
     n_codes = cover.ring.replication + 1

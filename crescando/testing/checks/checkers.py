@@ -36,7 +36,7 @@ def check_agreement(trace: Trace) -> Violations:
             previous = instance
             value = wire.encode_any(batch)
             if chosen.setdefault(instance, value) != value:
-                found.append(f"{router} learned another value in instance {instance}")
+                found.append(f"{router} learned a conflicting value in instance {instance}")
     return found
 
 
@@ -53,15 +53,18 @@ def check_order(trace: Trace, q: Judgement) -> Violations:
         message = appended.message
         known = submitted.get((message.sender, message.number))
         if known is None or known[0] != message:
-            found.append(f"valid: {message.sender}:{message.number} is in Q as nobody submitted it")
+            found.append(
+                f"valid: {message.sender}:{message.number} is in the log but does not match a submitted "
+                "message"
+            )
             continue
         if message.number != high.get(message.sender, 0) + 1:
             found.append(f"gap-free: {message.sender} jumps to {message.number}")
         high[message.sender] = message.number
         if known[1] >= appended.position:
             found.append(
-                f"submit-ordered: {message.sender}:{message.number} lies at {appended.position}, "
-                f"though its sender had delivered {known[1]} before it submitted"
+                f"submit-ordered: {message.sender}:{message.number} is at position "
+                f"{appended.position}, but its sender had delivered {known[1]} before submitting it"
             )
     return found
 
@@ -78,7 +81,7 @@ def check_delivery(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Vi
             previous = record.position
             appended = by_position.get(record.position)
             if appended is None:
-                found.append(f"valid: {process} delivers {record.position}, which is not in Q")
+                found.append(f"valid: {process} delivers {record.position}, which is not in the log")
                 continue
             message, destinations = appended.message, appended.destinations or {}
             if (message.sender, message.number, message.payload) != (
@@ -86,9 +89,9 @@ def check_delivery(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Vi
                 record.number,
                 record.payload,
             ):
-                found.append(f"valid: {process} delivers another message at {record.position}")
+                found.append(f"valid: {process} delivers the wrong message at {record.position}")
             if process not in destinations:
-                found.append(f"minimal: {process} is no destination of {record.position}")
+                found.append(f"minimal: {process} is not a destination of {record.position}")
             elif tuple(destinations[process]) != tuple(record.scope):
                 found.append(
                     f"scope: {process} has {record.scope} at {record.position}, not {destinations[process]}"
@@ -117,7 +120,7 @@ def check_scopes(q: Judgement) -> Violations:
                 if a <= reached <= b:
                     reached = b + 1
             if reached <= high:
-                found.append(f"scopes of {appended.position} leave {reached} out")
+                found.append(f"scopes of {appended.position} do not cover {reached}")
     return found
 
 
@@ -132,9 +135,9 @@ def check_liveness(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Vi
         told = trace.stable.get(sender, {})
         for number in range(record.batch.first, record.batch.last + 1):
             if (sender, number) not in in_q:
-                found.append(f"terminated: {sender}:{number} is not in Q")
+                found.append(f"terminated: {sender}:{number} is not in the log")
             elif number not in told:
-                found.append(f"quiescence: {sender} never learns what became of {number}")
+                found.append(f"quiescence: {sender} never learns the outcome of message {number}")
     return found
 
 
@@ -150,9 +153,9 @@ def check_verdicts(trace: Trace, q: Judgement) -> Violations:
         for number, verdict in told.items():
             appended = by_number.get((sender, number))
             if appended is None:
-                found.append(f"{sender}:{number} is told {verdict}, but is not in Q")
+                found.append(f"{sender}:{number} is reported {verdict}, but is not in the log")
             elif verdict == "refused" and appended.destinations is not None:
-                found.append(f"{sender}:{number} is told refused, but was routed")
+                found.append(f"{sender}:{number} is reported refused, but was routed")
             elif verdict == "stable" and appended.destinations is None:
                 found.append(f"{sender}:{number} is acknowledged, but was refused")
             elif verdict == "stable" and appended.destinations:
@@ -198,24 +201,27 @@ def check_outcomes(
         expected_counts = (0, 0) if step.is_read else model.write(step)
         told = at.get(appended.position, [])
         if len(told) > 1:
-            found.append(f"{[key for key, _ in told]} all say they are at {appended.position}")
+            found.append(f"{[key for key, _ in told]} all report position {appended.position}")
         for key, outcome in told:
             seen.add(appended.position)
             if steps[key] != step:
-                found.append(f"{key} says it is at {appended.position}, where {step} stands")
+                found.append(f"{key} reports position {appended.position}, which holds {step}")
             elif key[0] != appended.message.sender:
-                found.append(f"{key} says it is at {appended.position}, where {appended.message.sender} is")
+                found.append(
+                    f"{key} reports position {appended.position}, which holds a message of "
+                    f"{appended.message.sender}"
+                )
             elif isinstance(outcome, ReadOutcome):
                 if rows_of(outcome) != expected_rows:
                     found.append(
-                        f"{key} {step} at {appended.position} answers {rows_of(outcome)}, not {expected_rows}"
+                        f"{key} {step} at {appended.position} returns {rows_of(outcome)}, not {expected_rows}"
                     )
             elif counts_of(outcome) != expected_counts:
                 found.append(
                     f"{key} {step} at {appended.position} counts {counts_of(outcome)}, not {expected_counts}"
                 )
     for missing in at.keys() - seen:
-        found.append(f"an outcome names position {missing}, where Q has no operation")
+        found.append(f"an outcome names position {missing}, where the log has no operation")
     return found, model
 
 
@@ -251,18 +257,18 @@ def check_acknowledgements(
         outcome = outcomes.get(key)
         if key in stable:
             if appended is None or appended.destinations is None:
-                found.append(f"{key} is told stable, but is not in Q or was refused")
+                found.append(f"{key} is reported stable, but is not in the log or was refused")
             elif appended.message.kind is MessageKind.WRITE:
                 missing = appended.destinations.keys() - holders.get(appended.position, set())
                 if missing - q.suspected.keys():
-                    found.append(f"{key} is told stable, but {missing} never delivered it")
+                    found.append(f"{key} is reported stable, but {missing} never delivered it")
         if isinstance(outcome, OperationError):
             found += check_verdict_of(key, outcome, appended)
         if appended is None or appended.destinations is None or not isinstance(outcome, LostError):
             continue
         is_write = appended.message.kind is MessageKind.WRITE
         if is_write and not _is_lost(appended, holders, held, q.suspected.keys()):
-            found.append(f"{key} is told lost, but every range of it was delivered")
+            found.append(f"{key} is reported lost, but all of its ranges were delivered")
     return found
 
 
@@ -271,9 +277,13 @@ def check_verdict_of(
 ) -> Violations:
     """What an error says of an operation's effect is what became of it; `appended` is its place in Q."""
     if appended is None or appended.destinations is None:
-        return [f"{key} is told {error!r}, but is not in Q or was refused"] if error.applied == "yes" else []
+        return (
+            [f"{key} failed with {error!r}, but is not in the log or was refused"]
+            if error.applied == "yes"
+            else []
+        )
     if error.applied == "no" and appended.message.kind is MessageKind.WRITE:
-        return [f"{key} is told {error!r}, but was routed"]
+        return [f"{key} failed with {error!r}, but was routed"]
     return []
 
 

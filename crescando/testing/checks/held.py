@@ -107,15 +107,15 @@ def _check(taken: Sample, workload: Workload, layouts: Layouts, model: Model) ->
     for low, high in outside(owned, taken.arcs):
         found.append(f"{who} owns [{low}, {high}] and does not hold it")
     for low, high in outside(taken.arcs, (*owned, *receiving(config, taken.process))):
-        found.append(f"{who} holds [{low}, {high}], which it neither owns nor is to get")
+        found.append(f"{who} holds [{low}, {high}], which it neither owns nor is receiving")
     inside = rows_in(model, workload, taken.arcs)
     if taken.rows != inside:
         found.append(f"{who} holds {taken.rows} in {joined(taken.arcs)}, not {inside}")
     elif taken.n_rows != len(inside):
-        found.append(f"{who} has {taken.n_rows} rows, of which {len(inside)} lie in what it holds")
+        found.append(f"{who} has {taken.n_rows} rows, of which {len(inside)} are in the ranges that it holds")
     for arc, digest in zip(taken.arcs, taken.digests, strict=True):
         if digest != digest_of(rows_in(model, workload, (arc,))):
-            found.append(f"{who} has another digest of {arc} than its rows")
+            found.append(f"{who} has a digest of {arc} that does not match its rows")
     return found
 
 

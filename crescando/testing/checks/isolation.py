@@ -108,9 +108,11 @@ def check_direct_reads(
     for part in shown:
         key, at, known = part.key, part.at, asked[part.key]
         if at < known.seen:
-            found.append(f"{known.isolation}: {key} answers at {at}, but its session had seen {known.seen}")
+            found.append(f"{known.isolation}: {key} reads at {at}, but its session had seen {known.seen}")
         elif at < known.told:
-            found.append(f"{known.isolation}: {key} answers at {at}, but somebody had been told {known.told}")
+            found.append(
+                f"{known.isolation}: {key} reads at {at}, but a client had already seen {known.told}"
+            )
         missed = [
             token
             for token, position in written.get(key[0], ())
@@ -119,7 +121,7 @@ def check_direct_reads(
             and not (known.isolation == "basic" and _is_unknown(outcomes.get((key[0], token))))
         ]
         if missed:
-            found.append(f"{known.isolation}: {key} answers at {at}, before its session's writes {missed}")
+            found.append(f"{known.isolation}: {key} reads at {at}, before its session's writes {missed}")
     return found
 
 
@@ -153,7 +155,7 @@ def _check_rows(
             key, step = part.key, steps[part.key]
             expected = [row for row in model.matching(step) if _lies_in(workload, row, part.scope)]
             if part.rows != expected:
-                told = f"{key} {step} at {part.at} answers {part.rows} in {part.scope}, not {expected}"
+                told = f"{key} {step} at {part.at} returns {part.rows} in {part.scope}, not {expected}"
                 found.append(f"{asked[key].isolation}: {told}")
 
     for appended in q.appended:

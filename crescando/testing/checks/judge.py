@@ -1,9 +1,7 @@
-"""The m-seq computed a second time, message by message, and what it demands.
+"""A reference computation of the m-seq, the sequence of messages that routers agree on.
 
-Rules of the file: nothing here is taken from the routers' code. The learned
-batches are read one message at a time with the rules of the paper and the
-design in their plainest form; a `Judge` says who receives what. Tests bring a
-judge that is independent of the Config too.
+It shares no code with the routers and processes learned batches one message at a time. A `Judge`
+supplies the expected destinations, and can be independent of the Config under test.
 """
 
 from __future__ import annotations
@@ -19,27 +17,27 @@ from crescando.types import MessageKind, ProcessId, Scope, instance_of, position
 
 
 class Judge(Protocol):
-    """Who is a member, who receives a message, and what it changes; `view` is the judge's own."""
+    """A reference model of routing. ``view`` is the model's own representation of the configuration."""
 
     def is_member(self, view: Any, process: ProcessId) -> bool:
-        """Say whether a process is a member."""
+        """Return whether a process is a member."""
         ...
 
     def destset(self, view: Any, message: Message) -> Mapping[ProcessId, Scope] | None:
-        """Give the destinations, or None for a refusal."""
+        """Return the destinations, or None for a refusal."""
         ...
 
     def suspects(self, view: Any, message: Message) -> frozenset[ProcessId]:
-        """Give whom the message declares failed."""
+        """Return the processes that the message declares failed."""
         ...
 
     def after(self, view: Any, message: Message) -> Any:
-        """Give the view after a configuration message."""
+        """Return the view after a configuration message."""
         ...
 
 
 class ConfigJudge:
-    """The judge that a Config itself is, by its scalar forms."""
+    """A `Judge` that delegates to the Config's own per-message methods."""
 
     def is_member(self, view: Config, process: ProcessId) -> bool:
         return view.is_member(process)

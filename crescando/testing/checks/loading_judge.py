@@ -162,7 +162,7 @@ class _Reader:
             n_wanted = sum(winner.n_rows for winner in body.winners)
             if n_wanted != len(rows):
                 self.found.append(
-                    f"loads: {body.load} is to show {n_wanted} rows, and {len(rows)} are ordered"
+                    f"loads: {body.load} must publish {n_wanted} rows, but the log has {len(rows)}"
                 )
             self.shown[at] = _step(f"load_{load.write}", load, rows)
         else:
@@ -209,7 +209,7 @@ def check_counts(
         counted = [count for count in outcome.counts if count.step != LoadCount.DISCARDED]
         counts = sum(each.affected for each in counted), sum(each.rejected for each in counted)
         if wanted is None:
-            found.append(f"loads: {key} is told of an end at {outcome.position}, where there is none")
+            found.append(f"loads: {key} reports that a load ended at {outcome.position}, but none did")
         elif counts != wanted:
-            found.append(f"loads: {key} at {outcome.position} is told {counts}, not {wanted}")
+            found.append(f"loads: {key} at {outcome.position} reports {counts}, not {wanted}")
     return found

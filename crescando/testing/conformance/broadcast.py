@@ -1,27 +1,26 @@
-"""The laws of an atomic broadcast (RB13 §4.4, §5.6), as trials of a small group under faults.
+"""Conformance tests for atomic broadcast, run on a small simulated group with injected faults.
 
-Rules of the file: a law is a function of a subject and a seed, and needs no
-more of an implementation than the contract. A subject says what it can do;
-a law that asks for more is left out by `laws_for`.
+Each test is a function of a subject and a seed, and uses only the `AtomicBroadcast` interface.
+`laws_for` omits tests of capabilities that the subject does not declare.
 
-===============  ===============================================================
-rule             what breaks it
-===============  ===============================================================
-agreement        two members learn different values in one instance
-gaps             a member learns an instance before the one below
-invention        a value is learned that nobody proposed
-instance         a value is learned elsewhere than its proposer was told
-termination      what should be learned is not, within the subject's time
-window           more instances are open than may be, or not the ones proposed
-leader           no leader comes, or one that cannot lead proposes
-snapshot         a member far behind gets none, or a state of another instance
-tail             a member little behind gets a snapshot
-noise            a stale, repeated, foreign or malformed message does harm
-membership       a change is not learned, or one that cannot be is taken
-attestation      a member with another state goes on, or one with the right one stops
-rest             many events while nothing is asked, or events without end
-failure          a member fails, or stops without a reason
-===============  ===============================================================
+===========  ==========================================================================
+Rule         Violation
+===========  ==========================================================================
+agreement    Two members learn different values in one instance.
+gaps         A member learns an instance before its predecessor.
+invention    A value is learned that was never proposed.
+instance     A value is learned in another instance than ``propose`` returned.
+termination  A value is not learned within ``settle_s``.
+window       Too many instances are open, or they differ from those proposed.
+leader       No leader is elected, or a non-leader can propose.
+snapshot     A member far behind receives no snapshot, or one of the wrong instance.
+tail         A member only slightly behind receives a snapshot.
+noise        A stale, duplicate, foreign or malformed message has an effect.
+membership   A valid change is not learned, or an invalid one is accepted.
+attestation  A divergent member keeps running, or a correct one stops.
+rest         An idle group produces too many events, or the run never ends.
+failure      A member raises an exception or stops without cause.
+===========  ==========================================================================
 """
 
 from __future__ import annotations
@@ -48,29 +47,28 @@ GARBAGE: tuple[object, ...] = (None, b"\0", 7, "x", (), object())
 
 @dataclass(frozen=True, slots=True)
 class BroadcastSubject:
-    """An implementation, and what may be asked of it.
+    """An atomic broadcast implementation under test, and its capabilities.
 
     Parameters
     ----------
     make : callable
-        Gives a member's core, given itself, the membership it knows (as a
-        joiner it is not in it) and its source of chance.
+        Creates a member from its process id, the membership that it knows (which does not include a
+        joining member) and a random generator.
     members : int
         Size of the group.
     crashes : int
-        How many members may crash, and how many may be cut off.
+        Number of members that may crash or be partitioned.
     window : int
-        Instances that may be open at once.
+        Maximum number of open instances.
     lag : int or None
-        Learned instances that are kept for a member that is behind; one further
-        behind gets a snapshot. None if all are kept.
+        Number of learned instances retained for a lagging member before it needs a snapshot, or None
+        if all are retained.
     changes : bool
         Whether the membership can change.
     attests : bool
-        Whether members with another digest than the majority's stop.
+        Whether a member stops if its digest differs from the majority's.
     settle_s : float
-        Virtual time within which a group without faults has a leader, and has
-        learned what was proposed.
+        Simulated time within which a fault-free group must elect a leader and learn all proposals.
     """
 
     make: Callable[[ProcessId, Membership, random.Random], AtomicBroadcast[bytes]]
@@ -130,9 +128,9 @@ class Group:
         self.stage.run_until(lambda: self.leader() is not None, self.subject.settle_s)
         leader = self.leader()
         if leader is None:
-            raise self.broken("leader", f"nobody may propose after {self.subject.settle_s} s")
+            raise self.broken("leader", f"no member can propose after {self.subject.settle_s} s")
         if not leader.broadcast.is_leader:
-            raise self.broken("leader", f"{leader.me} may propose and does not lead")
+            raise self.broken("leader", f"{leader.me} can propose but is not the leader")
         return leader
 
     def propose(self, process: MemberProcess) -> bytes:
@@ -178,7 +176,7 @@ class Group:
                 if value is None:
                     continue
                 if value not in self.proposed:
-                    raise self.broken("invention", f"{value!r} was learned and never proposed")
+                    raise self.broken("invention", f"{value!r} was learned but never proposed")
                 if self.proposed[value] != instance:
                     raise self.broken(
                         "instance", f"{value!r} was learned in {instance}, proposed in {self.proposed[value]}"
@@ -218,9 +216,11 @@ def window(subject: BroadcastSubject, seed: int) -> None:
         # A member that is alone may decide at once.
         still_open = values[len(values) - broadcast.n_open :]
         if broadcast.open_values() != still_open:
-            raise group.broken("window", f"open are {broadcast.open_values()}, not {still_open}")
+            raise group.broken("window", f"the open values are {broadcast.open_values()}, not {still_open}")
     if broadcast.n_open > subject.window:
-        raise group.broken("window", f"{broadcast.n_open} instances are open of {subject.window}")
+        raise group.broken(
+            "window", f"{broadcast.n_open} instances are open with a window of {subject.window}"
+        )
     if len(values) < subject.window:
         raise group.broken("window", f"only {len(values)} of {subject.window} instances could be opened")
     group.await_learned()
@@ -237,7 +237,7 @@ def rest(subject: BroadcastSubject, seed: int) -> None:
     group.stage.run(IDLE_S)
     rate = (group.stage.time.n_events - before) / IDLE_S / subject.members
     if rate > IDLE_EVENTS_MAX:
-        raise group.broken("rest", f"{rate:.0f} events a second and member, while nothing is asked")
+        raise group.broken("rest", f"{rate:.0f} events per second per member while idle")
 
 
 def faults(subject: BroadcastSubject, seed: int) -> None:
@@ -304,7 +304,9 @@ def tail(subject: BroadcastSubject, seed: int) -> None:
     if follower.values[-missed:] != list(group.proposed)[-missed:]:
         raise group.broken("tail", f"{follower.me} did not learn what it missed")
     if follower.installed:
-        raise group.broken("tail", f"{follower.me} got a snapshot, being {missed} instances behind")
+        raise group.broken(
+            "tail", f"{follower.me} received a snapshot although it was only {missed} instances behind"
+        )
 
 
 def snapshot(subject: BroadcastSubject, seed: int) -> None:
@@ -313,7 +315,7 @@ def snapshot(subject: BroadcastSubject, seed: int) -> None:
     assert subject.lag is not None
     _, follower = _cut_off(group, 4 * subject.lag + 8 * subject.window)
     if not follower.installed:
-        raise group.broken("snapshot", f"{follower.me} got no snapshot")
+        raise group.broken("snapshot", f"{follower.me} received no snapshot")
     group.propose_to_all(3)
     group.await_learned()
     if follower.values != list(group.proposed):
@@ -357,7 +359,7 @@ def membership(subject: BroadcastSubject, seed: int) -> None:
         )
 
     if not group.stage.run_until(is_gone, 2 * subject.settle_s):
-        raise group.broken("membership", f"{victim.me} was removed and did not stop")
+        raise group.broken("membership", f"{victim.me} was removed but did not stop")
     group.propose_to_all(6)
     group.await_learned()
 
@@ -376,7 +378,7 @@ def _change(group: Group, change: Change) -> None:
         return not reason
 
     if not group.stage.run_until(is_taken, group.subject.settle_s):
-        raise group.broken("membership", f"{change} was not taken: {reason}")
+        raise group.broken("membership", f"{change} was rejected: {reason}")
 
 
 def impossible_changes(subject: BroadcastSubject, seed: int) -> None:
@@ -398,7 +400,7 @@ def impossible_changes(subject: BroadcastSubject, seed: int) -> None:
         impossible.append(Change(now.number, remove=leader.me))
     for change in impossible:
         if not leader.broadcast.request_change(change):
-            raise group.broken("membership", f"{change} was taken")
+            raise group.broken("membership", f"the invalid change {change} was accepted")
     group.propose_to_all(2)
     group.await_learned()
     if any(process.broadcast.membership.members != now.members for process in group.alive()):
@@ -414,17 +416,20 @@ def attestation(subject: BroadcastSubject, seed: int) -> None:
     liar.lies = True
     group.propose_to_all(2 * ATTEST_EVERY)
     if not group.stage.run_until(lambda: liar.me in group.stage.stopped, subject.settle_s):
-        raise group.broken("attestation", f"{liar.me} has another state than the others, and goes on")
+        raise group.broken(
+            "attestation", f"{liar.me} keeps running although its state differs from the majority's"
+        )
     if len(group.stage.stopped) > 1:
         raise group.broken(
-            "attestation", f"{sorted(map(str, group.stage.stopped))} stopped, one of them lied"
+            "attestation",
+            f"{sorted(map(str, group.stage.stopped))} stopped, but only one member had a different digest",
         )
     group.propose_to_all(3)
     group.await_learned()
 
 
 def laws_for(subject: BroadcastSubject) -> tuple[Law, ...]:
-    """Give the laws that a subject can be held to."""
+    """Return the tests that apply to a subject."""
     laws: list[Law] = [order, window, rest, faults, noise]
     if subject.crashes:
         laws.append(leader_change)
@@ -441,12 +446,12 @@ def laws_for(subject: BroadcastSubject) -> tuple[Law, ...]:
 
 
 def check_broadcast(subject: BroadcastSubject, *, seeds: int = 5) -> int:
-    """Try every law that a subject can be held to, and give the number of trials.
+    """Run every test that applies to a subject and return the number of trials.
 
     Raises
     ------
     ConformanceError
-        If a law is broken; its `rule` says which.
+        If a rule is violated. The ``rule`` attribute names it.
     """
     laws = laws_for(subject)
     for law in laws:

@@ -1,31 +1,29 @@
-"""The laws that every Config must keep, tried on random messages (RB13 §5.6, §6.3).
+"""Conformance tests for routing plug-ins, run on random messages.
 
-Rules of the file: what a router may come to rely on is checked where the
-router would be harmed, and each broken law is told by its name. The Config
-meets what routers let through: messages of members, numbered without gaps, and
-joins; never a message of a process that was declared failed.
+The Config receives only what routers admit: joins, and consecutively numbered messages from members.
+It never receives a message from a process that was declared failed.
 
-=====================  =========================================================
-rule                   what breaks it
-=====================  =========================================================
-determinism            equal questions get different answers, here
-second process         … or in another interpreter, with another hash seed
-immutability           a Config's encoding changes when it is asked something
-prefix                 a Config decides otherwise once a later message is known
-encoding               what `decode` gives from `encode` is not the same Config
-canonical encoding     equal Configs encode to different bytes
-digest                 digests are not 16 bytes, or do not differ with the bytes
-unknown process        a destination or suspect is not part of the system
-scopes                 ranges malformed, or where none may be, or missing to read
-overlapping scopes     two destinations answer for one position
-missing scope          no destination answers for a position of the message
-suspects               not those whom `apply` removes, or one comes back
-members                `members` and `is_member` disagree
-apply                  gives an equal copy where nothing changed, or another type
-route                  the vectorised form differs from `destset`
-refusal                another exception than `Refusal`
-slow                   one call takes longer than the limit, three times in a row
-=====================  =========================================================
+==================  ====================================================================
+Rule                Violation
+==================  ====================================================================
+determinism         Equal calls return different results.
+second process      Results differ in another interpreter with another hash seed.
+immutability        A method call changes the Config's encoding.
+prefix              A Config routes differently once a later message has been applied.
+encoding            Encoding and decoding does not reproduce the Config.
+canonical encoding  Equal Configs encode to different bytes.
+digest              A digest is not 16 bytes, or different encodings share one.
+unknown process     A destination or suspect is not a member.
+scopes              A scope is malformed, not allowed, or empty for a read.
+overlapping scopes  Two scopes cover the same ring position.
+missing scope       No scope covers a ring position of the message.
+suspects            Suspects differ from those that ``apply`` removes, or one rejoins.
+members             ``members`` and ``is_member`` disagree.
+apply               ``apply`` returns another type, or a copy when nothing changed.
+route               ``route`` and ``destset`` disagree.
+refusal             A method raises an exception other than `Refusal`.
+slow                A call exceeds the time limit three times in a row.
+==================  ====================================================================
 """
 
 from __future__ import annotations
@@ -58,20 +56,20 @@ TRIES = 3
 
 @dataclass(slots=True)
 class ConfigReport:
-    """What a check met, so that a test can see that it met something.
+    """Coverage statistics of `check_config`.
 
     Attributes
     ----------
     routed, refused : int
-        Data messages with destinations, and messages refused.
+        Number of data messages routed, and of messages refused.
     changes : int
-        Configuration messages that changed the Config.
+        Number of configuration messages that changed the Config.
     suspected : int
-        Processes declared failed.
+        Number of processes declared failed.
     swapped : int
-        Pairs of changes that commuted, so that two paths led to one value.
+        Number of pairs of changes that led to the same Config in either order.
     slowest_s : float
-        The longest call, the best of its tries.
+        Duration of the slowest call, taking the best of its attempts.
     """
 
     routed: int = 0
@@ -91,24 +89,22 @@ def check_config(
     limit_s: float = 0.05,
     elsewhere: bool = True,
 ) -> ConfigReport:
-    """Try a Config's laws on random messages.
+    """Check a Config's invariants on random message sequences.
 
     Parameters
     ----------
     make_genesis : callable
-        Gives the Config to begin with, anew and equal each time.
+        Returns a new, equal initial Config on each call.
     draw : callable, optional
-        Gives a message, given a generator, the present Config, a sender and the
-        sender's next number. The default speaks the vocabulary of
-        `crescando.routing.rubberband.messages`.
+        Returns a message, given a random generator, the current Config, a sender and the sender's
+        next number. The default uses the messages of `crescando.routing.rubberband.messages`.
     seeds, steps : int
-        How many walks, and messages in each.
+        Number of sequences, and of messages in each.
     limit_s : float
-        Seconds that one call may take. It holds up every router and therefore
-        everybody's messages.
+        Time limit per call, in seconds. A slow call delays all messages on every router.
     elsewhere : bool
-        Whether to repeat the walks in a second Python process, which imports
-        the plug-in's class by its module and name.
+        Whether to repeat the sequences in a second Python process, which imports the plug-in's class
+        by module and name.
 
     Returns
     -------
@@ -117,10 +113,10 @@ def check_config(
     Raises
     ------
     ConformanceError
-        If a law is broken; its `rule` says which.
+        If a rule is violated. The ``rule`` attribute names it.
     ValueError
-        If no data message was routed or no message changed anything, so that
-        nothing was shown; or if `elsewhere` and the class cannot be imported.
+        If the check is inconclusive because no data message was routed or the Config never changed,
+        or if `elsewhere` is true and the class cannot be imported.
     """
     report = ConfigReport()
     walks = []
@@ -132,8 +128,9 @@ def check_config(
         walks.append(walk.walked)
     if not report.routed or not report.changes:
         raise ValueError(
-            f"{report.routed} data messages were routed and {report.changes} messages changed the Config, "
-            "which shows nothing; give a `draw` that speaks the plug-in's language"
+            f"the check is inconclusive: {report.routed} data messages were routed and "
+            f"{report.changes} messages changed the Config; pass a `draw` function that generates "
+            "messages the plug-in accepts"
         )
     if elsewhere:
         replay_elsewhere(type(make_genesis()), walks)
@@ -175,7 +172,7 @@ class _Walk:
         self.config = self.make_genesis()
         encoded = self._ask(self.config.encode)
         if self.make_genesis().encode() != encoded:
-            raise self._broken("determinism", "two geneses encode to different bytes")
+            raise self._broken("determinism", "two results of make_genesis encode to different bytes")
         self.walked = Walked(encoded)
         self._check_copy(self.config, encoded)
 
@@ -229,7 +226,9 @@ class _Walk:
             except Refusal:
                 raise
             except Exception as error:
-                raise self._broken("refusal", f"the plug-in raised {error!r}, which is no Refusal") from error
+                raise self._broken(
+                    "refusal", f"the plug-in raised {error!r}; only Refusal is allowed"
+                ) from error
             took_s = time.perf_counter() - began_s
             if took_s <= self.limit_s:
                 self.report.slowest_s = max(self.report.slowest_s, took_s)
@@ -254,31 +253,31 @@ class _Walk:
         encoded = self._ask(config.encode)
         target = self._target(config, message)
         if told(self._target(config, message)) != told(target):
-            raise self._broken("determinism", "destset gave two answers to one message")
+            raise self._broken("determinism", "destset returned different results for the same message")
         if isinstance(target, str) or message.kind is not MessageKind.CONFIG:
             self._check_unchanged(config, encoded, "destset")
             return Decision(target, frozenset(), config)
         with self._no_refusal("suspects"):
             suspects = frozenset(self._ask(lambda: config.suspects(message)))
             if frozenset(self._ask(lambda: config.suspects(message))) != suspects:
-                raise self._broken("determinism", "suspects gave two answers to one message")
+                raise self._broken("determinism", "suspects returned different results for the same message")
         self._check_unchanged(config, encoded, "destset or suspects")
         with self._no_refusal("apply"):
             after = self._ask(lambda: config.apply(message))
         self._check_unchanged(config, encoded, "apply")
         if type(after) is not type(config):
-            raise self._broken("apply", f"gave a {type(after).__qualname__}")
+            raise self._broken("apply", f"returned a {type(after).__qualname__}")
         if after is not config and after.encode() == encoded:
-            raise self._broken("apply", "gave an equal copy of a Config that did not change")
+            raise self._broken("apply", "returned an equal copy of an unchanged Config; return self instead")
         if told(self._target(config, message)) != told(target):
-            raise self._broken("prefix", "destset decides otherwise once apply was asked")
+            raise self._broken("prefix", "destset returns a different result after apply was called")
         return Decision(target, suspects, after)
 
     # Laws.
 
     def _check_unchanged(self, config: Any, encoded: bytes, asked: str) -> None:
         if self._ask(config.encode) != encoded:
-            raise self._broken("immutability", f"the encoding changed when {asked} was asked")
+            raise self._broken("immutability", f"the encoding changed when {asked} was called")
 
     def _check_target(self, config: Any, message: Message, decision: Decision) -> None:
         target = decision.target
@@ -288,7 +287,7 @@ class _Walk:
         known = config.members() | decision.after.members()
         for process in target:
             if process not in known:
-                raise self._broken("unknown process", f"{process} is a destination and no member")
+                raise self._broken("unknown process", f"{process} is a destination but not a member")
         if not config.is_member(message.sender) and message.kind is not MessageKind.CONFIG:
             return
         fault = fault_of_scopes(message, target)
@@ -301,7 +300,7 @@ class _Walk:
         before, after = config.members(), decision.after.members()
         for process in sorted(decision.suspects):
             if process not in before | after:
-                raise self._broken("unknown process", f"{process} is suspected and no member")
+                raise self._broken("unknown process", f"{process} is suspected but not a member")
         gone = before - after
         if decision.suspects != gone:
             raise self._broken(
@@ -318,7 +317,7 @@ class _Walk:
         """Ask once more: the same Config, and a copy that went through its encoding."""
         encoded = self._ask(config.encode)
         if self._decide(config, message).text() != decision.text():
-            raise self._broken("determinism", "the same message led elsewhere when asked again")
+            raise self._broken("determinism", "apply returned different results for the same message")
         copy = self._check_copy(config, encoded)
         try:
             again = decide(copy, message).text()
@@ -334,14 +333,16 @@ class _Walk:
         except Exception as error:
             raise self._broken("encoding", f"decode raised {error!r}") from error
         if copy.encode() != encoded:
-            raise self._broken("canonical encoding", "a decoded copy encodes to other bytes")
+            raise self._broken("canonical encoding", "a decoded copy encodes to different bytes")
         if copy.members() != config.members():
-            raise self._broken("encoding", "a decoded copy has other members")
+            raise self._broken("encoding", "a decoded copy has different members")
         digest = self._ask(config.digest)
         if not isinstance(digest, bytes) or len(digest) != 16 or digest != copy.digest():
-            raise self._broken("digest", f"{digest!r} is not 16 bytes that a decoded copy gives too")
+            raise self._broken(
+                "digest", f"digest {digest!r} must be 16 bytes and equal the digest of a decoded copy"
+            )
         if self._by_bytes.setdefault(digest, encoded) != encoded:
-            raise self._broken("digest", "two Configs with different bytes have one digest")
+            raise self._broken("digest", "two Configs with different encodings have the same digest")
         return copy
 
     def _check_past(self) -> None:
@@ -349,7 +350,7 @@ class _Walk:
             if memory.config.encode() != memory.encoded:
                 raise self._broken("immutability", "the encoding of an earlier Config changed")
             if told(self._target(memory.config, memory.message)) != told(memory.target):
-                raise self._broken("prefix", f"an earlier Config routes {memory.message} otherwise by now")
+                raise self._broken("prefix", f"an earlier Config now routes {memory.message} differently")
 
     def _check_order_of_two(self, config: Any, message: Message, decision: Decision) -> None:
         """Let two changes come in either order; where they commute, the bytes must be the same."""
@@ -371,7 +372,10 @@ class _Walk:
             return
         self.report.swapped += 1
         if one.encode() != two.encode():
-            raise self._broken("canonical encoding", f"two paths to one value differ; the other is {other}")
+            raise self._broken(
+                "canonical encoding",
+                f"equal Configs reached by different paths encode differently; the other is {other}",
+            )
 
     def _check_route(self) -> None:
         """Compare the vectorised form with `destset` on the data messages since the last change."""
@@ -391,7 +395,7 @@ class _Walk:
                 text = told(found.reason if isinstance(found, Refusal) else found)
                 if text != told(target):
                     self._message = message
-                    raise self._broken("route", f"gives {text}, but destset {told(target)}")
+                    raise self._broken("route", f"returns {text}, but destset returns {told(target)}")
 
     def _remember(self, config: Any, message: Message, decision: Decision) -> None:
         self._memory.append(_Memory(config, config.encode(), message, decision.target))

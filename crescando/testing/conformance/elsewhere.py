@@ -61,8 +61,8 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
     """
     if kind.__module__ == "__main__" or "<" in kind.__qualname__:
         raise ValueError(
-            f"{kind.__qualname__} cannot be imported by a second process: put it in a module, "
-            "or do without that process (elsewhere=False)"
+            f"{kind.__qualname__} cannot be imported by a second process: put it in a module, or pass "
+            "elsewhere=False"
         )
     order = _Order(
         kind.__module__, kind.__qualname__, tuple(_Walk(w.genesis, tuple(w.messages)) for w in walks)
@@ -84,7 +84,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
     )
     if done.returncode != 0:
         text = done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
-        raise ConformanceError("second process", f"the walks failed there: {text}")
+        raise ConformanceError("second process", f"the random walks failed in the second process: {text}")
     for seed_of_walk, (walk, found) in enumerate(zip(walks, _ANSWERS.decode(done.stdout), strict=True)):
         for message, here, there in zip(walk.messages, walk.decisions, found, strict=True):
             if here != there:

@@ -95,7 +95,9 @@ class EndProcess:
         self.multicast.submit(batch)
         self.submitted |= {message.number: message for message in messages}
         if self.multicast.next_number != batch.last + 1:
-            raise self._broken("numbers", f"after {batch.last} comes {self.multicast.next_number}")
+            raise self._broken(
+                "numbers", f"the next number after {batch.last} is {self.multicast.next_number}"
+            )
 
     def ask(self, reads: Submission, seen: int, written: int) -> None:
         """Ask the lead router for snapshot reads, with the next turn."""
@@ -151,9 +153,11 @@ class EndProcess:
                 self.refused_reads |= {(part.sender, number) for number in numbers}
                 continue
             if event.position < last or set(part.position.tolist()) != {event.position}:
-                raise self._broken("reads", f"{numbers} are to run at {event.position} behind {last}")
+                raise self._broken(
+                    "reads", f"reads {numbers} are scheduled at {event.position}, after {last} was delivered"
+                )
             if self.expelled is not None:
-                raise self._broken("expulsion", f"{numbers} are to run after the expulsion")
+                raise self._broken("expulsion", f"reads {numbers} are scheduled after the expulsion")
             n = len(self.delivered)
             self.ran += [
                 Ran(event.position, part.sender, number, part.scope_of(index), n)
@@ -186,9 +190,11 @@ class EndProcess:
         self._upto = event.upto
         for number, verdict in sorted(told.items()):
             if self.verdicts.setdefault(number, verdict) != verdict:
-                raise self._broken("stability", f"{number} is {verdict}, and was {self.verdicts[number]}")
+                raise self._broken(
+                    "stability", f"message {number} is {verdict}, but was {self.verdicts[number]} before"
+                )
             if number not in self.submitted:
-                raise self._broken("stability", f"{number} is {verdict}, and was never submitted")
+                raise self._broken("stability", f"message {number} is {verdict}, but was never submitted")
 
     def _broken(self, rule: str, text: str) -> ConformanceError:
         return ConformanceError(rule, f"{self.me}: {text}")

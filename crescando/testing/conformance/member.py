@@ -78,7 +78,8 @@ class MemberProcess:
             self.installed.append(instance)
             if self.log and self.log[-1][0] != instance:
                 self._broken(
-                    "snapshot", f"the state of instance {self.log[-1][0]} came as that of {instance}"
+                    "snapshot",
+                    f"the state of instance {self.log[-1][0]} was installed as instance {instance}",
                 )
         for instance, value in result.learned:
             self._learn(instance, value)
@@ -90,7 +91,7 @@ class MemberProcess:
             # Attesting and providing may have given more to send.
             again = self.broadcast.flush(now_s)
             if again.learned or again.install is not None:
-                self._broken("gaps", "one turn gave something to learn in its second flush")
+                self._broken("gaps", "the second flush of one turn returned learned values")
             send += again.send
             wake_at_s, stop = again.wake_at_s, stop or again.stop
         connect = self._wanted(now_s)
@@ -103,7 +104,7 @@ class MemberProcess:
 
     def _learn(self, instance: int, value: bytes | None) -> None:
         if instance != self.learned + 1:
-            self._broken("gaps", f"instance {instance} was learned where {self.learned + 1} was due")
+            self._broken("gaps", f"instance {instance} was learned, but {self.learned + 1} was expected")
         self.log.append((instance, value))
         if instance % ATTEST_EVERY == 0:
             state = msgspec.msgpack.encode((self.log, self.lies))

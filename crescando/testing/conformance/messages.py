@@ -1,8 +1,7 @@
-"""Random messages for a Config, in the vocabulary that stores send.
+"""Random messages for a Config, of the kinds that a store sends.
 
-Rules of the file: what is drawn depends on the generator and the Config's
-members alone, in sorted order; some of it is out of place on purpose, and must
-be refused.
+The messages depend only on the random generator and the Config's sorted members. Some are deliberately
+invalid and must be refused.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ TABLES = 3
 
 
 def draw_message(rng: random.Random, config: Config, sender: ProcessId, number: int) -> Message:
-    """Give a random message: a read or write of a client, or a configuration message."""
+    """Return a random client read, client write or configuration message."""
     if not config.is_member(sender):
         return _configure(sender, number, Join(sender))
     if sender.role == "client" and rng.random() < DATA_SHARE:

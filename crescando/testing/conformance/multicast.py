@@ -64,22 +64,22 @@ IDLE_MESSAGES_MAX = 100
 
 @dataclass(frozen=True, slots=True)
 class MulticastSubject:
-    """An implementation of both sides.
+    """A multicast implementation under test, consisting of a router and an endpoint.
 
     Parameters
     ----------
     make_router : callable
-        Gives a router's core, given itself, all routers, the first Config and
-        its source of chance.
+        Creates a router from its process id, all routers, the initial Config and a random generator.
     make_multicast : callable
-        Gives an application process's end, given itself and the routers.
+        Creates an endpoint from its process id and the routers.
     routers : int
+        Number of routers.
     crashes : int
-        How many routers may crash.
+        Number of routers that may crash.
     settle_s : float
-        Virtual time within which what was submitted has a verdict, once there are no faults.
+        Simulated time after the last fault within which every message must have an outcome.
     reads : ReadWords, optional
-        How snapshot reads are asked for, if there are any.
+        How to request snapshot reads, if they are supported.
     """
 
     make_router: Callable[[ProcessId, tuple[ProcessId, ...], Rubberband, random.Random], ProcessCore]
@@ -190,7 +190,7 @@ class System:
             self.asked, self.ends, self.order(), self.config, broken=self.broken, is_calm=is_calm
         )
         if not n_whole:
-            raise self.broken("reads", f"of {len(self.asked)} reads none ran in full")
+            raise self.broken("reads", f"none of {len(self.asked)} reads completed")
 
     # Waiting and judging.
 
@@ -212,7 +212,9 @@ class System:
                 if end.submitted.keys() - end.verdicts.keys()
             }
             self.check_failures()
-            raise self.broken("termination", f"without a verdict after {self.subject.settle_s} s: {waiting}")
+            raise self.broken(
+                "termination", f"messages without an outcome after {self.subject.settle_s} s: {waiting}"
+            )
         # Stable is what one destination of each scope has confirmed; the others follow.
         self.stage.run(2.0)
         self.judge()
@@ -240,13 +242,14 @@ class System:
                 name = part.sender, part.number
                 if by_position.setdefault(part.position, name) != name:
                     raise self.broken(
-                        "one position", f"{part.position} is of {name} and {by_position[part.position]}"
+                        "one position",
+                        f"position {part.position} holds both {name} and {by_position[part.position]}",
                     )
                 if positions.setdefault(name, part.position) != part.position:
                     raise self.broken("one position", f"{name} is at {part.position} and {positions[name]}")
                 sender = self.ends.get(part.sender)
                 if sender is None or part.number not in sender.submitted:
-                    raise self.broken("validity", f"{name} was delivered and never submitted")
+                    raise self.broken("validity", f"{name} was delivered but never submitted")
         last: dict[ProcessId, int] = {}
         ordered = []
         for position, (process, number) in sorted(by_position.items()):
@@ -265,13 +268,15 @@ class System:
         for position, message in self.order():
             target = target_of(config, message)
             if isinstance(target, str):
-                raise self.broken("validity", f"{message} was delivered, and is refused: {target}")
+                raise self.broken("validity", f"{message} was delivered, but the Config refuses it: {target}")
             for me in self.ends:
                 found = deliveries[me].get(position)
                 if found is None:
                     missed += [(me, position, message)] if me in target else []
                 elif me not in target or found.scope != target[me]:
-                    raise self.broken("minimality", f"{me} delivered {found}, which goes to {dict(target)}")
+                    raise self.broken(
+                        "minimality", f"{me} delivered {found}, whose destinations are {dict(target)}"
+                    )
             before = config
             if message.kind is MessageKind.CONFIG:
                 config = config.apply(message)
@@ -282,7 +287,7 @@ class System:
                 raise self.broken("completeness", f"{me} did not deliver {message} at {position}")
         for me, end in self.ends.items():
             if end.expelled is not None and config.is_member(me):
-                raise self.broken("expulsion", f"{me} was told of its expulsion, and is a member")
+                raise self.broken("expulsion", f"{me} was notified of its expulsion, but is a member")
         self._judge_verdicts(any(not config.is_member(me) for me in self.ends))
 
     def _judge_told(self, message: Message, position: int, before: Rubberband, after: Rubberband) -> None:
@@ -293,7 +298,7 @@ class System:
             told = {part.config for part in end.delivered if part.position == position}
             if told - {expected}:
                 text = "no Config or a wrong one" if expected else "a Config though it did not join"
-                raise self.broken("joining", f"{me} was told {text} with {message} at {position}")
+                raise self.broken("joining", f"{me} received {text} with {message} at {position}")
 
     def _judge_verdicts(self, somebody_failed: bool) -> None:
         delivered: set[tuple[ProcessId, int]] = {
@@ -306,7 +311,7 @@ class System:
                 if verdict not in allowed:
                     raise self.broken("stability", f"{me}'s {number} is {verdict}, not {sorted(allowed)}")
                 if verdict == "stable" and (me, number) not in delivered:
-                    raise self.broken("stability", f"{me}'s {number} is stable and was delivered nowhere")
+                    raise self.broken("stability", f"{me}'s {number} is stable but was never delivered")
 
 
 def calm(subject: MulticastSubject, seed: int) -> None:
@@ -372,7 +377,7 @@ def holding(subject: MulticastSubject, seed: int) -> None:
     system.submit(system.clients[0], 5)
     system.stage.run(1.5)
     if len(system.ends[system.clients[0]].verdicts) != before:
-        raise system.broken("holding", "messages are stable that nobody has confirmed")
+        raise system.broken("holding", "messages became stable without confirmation")
     for me in system.storages:
         system.ends[me].multicast.hold_confirms(False)
         system.stage.need_turn(me)
@@ -400,7 +405,7 @@ def expulsion(subject: MulticastSubject, seed: int) -> None:
 
     if not stage.run_until(are_told, subject.settle_s):
         untold = [str(me) for me in gone if system.ends[me].expelled is None]
-        raise system.broken("expulsion", f"{untold} are no members any more and were not told")
+        raise system.broken("expulsion", f"{untold} are no longer members but were not notified")
 
 
 def joining(subject: MulticastSubject, seed: int) -> None:
@@ -431,7 +436,7 @@ def joining(subject: MulticastSubject, seed: int) -> None:
     system.settle()
     untold = [str(me) for me in late if not any(part.config for part in system.ends[me].delivered)]
     if untold:
-        raise system.broken("joining", f"{untold} have joined and were told nothing")
+        raise system.broken("joining", f"{untold} joined but were not notified")
 
 
 def snapshot_reads(subject: MulticastSubject, seed: int) -> None:
@@ -499,7 +504,7 @@ def rest(subject: MulticastSubject, seed: int) -> None:
     system.stage.run(IDLE_S)
     rate = (system.stage.network.n_messages - before) / IDLE_S / len(system.stage.cores)
     if rate > IDLE_MESSAGES_MAX:
-        raise system.broken("rest", f"{rate:.0f} messages a second and process, while nothing is asked")
+        raise system.broken("rest", f"{rate:.0f} messages per second per process while idle")
 
 
 def laws_for(subject: MulticastSubject) -> tuple[Law, ...]:
@@ -511,12 +516,12 @@ def laws_for(subject: MulticastSubject) -> tuple[Law, ...]:
 
 
 def check_multicast(subject: MulticastSubject, *, seeds: int = 5) -> int:
-    """Try every law that a subject can be held to, and give the number of trials.
+    """Run every test that applies to a subject and return the number of trials.
 
     Raises
     ------
     ConformanceError
-        If a law is broken; its `rule` says which.
+        If a rule is violated. The ``rule`` attribute names it.
     """
     laws = laws_for(subject)
     for law in laws:

@@ -105,7 +105,7 @@ def judge_reads(
             attempts.setdefault((ran.sender, ran.number), []).append((me, ran))
     for name in attempts:
         if name not in asked:
-            raise broken("reads", f"{name} ran and was never asked")
+            raise broken("reads", f"{name} ran but was never requested")
     n_whole = 0
     for name, read in asked.items():
         parts = attempts.get(name, [])
@@ -114,7 +114,7 @@ def judge_reads(
         is_whole = _covers(read.message.ranges, parts)
         n_whole += is_whole
         if is_calm and not is_whole and name not in refused:
-            raise broken("reads", f"{name} was neither run in full nor refused")
+            raise broken("reads", f"{name} was neither completed nor refused")
     return n_whole
 
 
@@ -133,10 +133,12 @@ def _judge_parts(
     known = [history.positions.get(message, -1) for message in read.stable]
     known += [read.seen, history.positions.get((name[0], read.written), -1)]
     if position < max(known):
-        raise broken("reads", f"{name} ran at {position}, and {max(known)} was known when it was asked")
+        raise broken(
+            "reads", f"{name} ran at {position}, but position {max(known)} was known when it was requested"
+        )
     config, due = history.at(position)
     if not config.is_member(name[0]):
-        raise broken("reads", f"{name} ran at {position}, where its sender is no member")
+        raise broken("reads", f"{name} ran at {position}, where its sender is not a member")
     pieces = sorted(piece for _, ran in parts for piece in ran.scope)
     if any(one.high >= other.low for one, other in pairwise(pieces)):
         raise broken("reads", f"{name} ran twice on a range: {pieces}")

@@ -1,19 +1,19 @@
-"""How a suite tells what was broken."""
+"""The error that conformance tests raise."""
 
 from __future__ import annotations
 
 
 class ConformanceError(AssertionError):
-    """An implementation does not keep its contract.
+    """An implementation violates the contract of its interface.
 
     Parameters
     ----------
     rule : str
-        The rule that it breaks, by a short name.
+        The name of the violated rule.
     text : str
-        What happened.
+        A description of the violation.
     where : str
-        How to see it again: seed, step, message.
+        The seed, step and message that reproduce it.
     """
 
     def __init__(self, rule: str, text: str, where: str = "") -> None:

@@ -23,16 +23,16 @@ def fault_of_scopes(message: Message, destinations: Mapping[ProcessId, Scope]) -
         return ("scopes", f"a configuration message gives {min(told)} a scope") if told else None
     for process, scope in sorted(destinations.items()):
         if not _is_scope(scope):
-            return "scopes", f"{scope!r} of {process} is no tuple of ascending, disjoint ring ranges"
+            return "scopes", f"scope {scope!r} of {process} is not a tuple of ascending, disjoint ring ranges"
         if message.kind is MessageKind.READ and not scope:
             return "scopes", f"a read goes to {process}, whose scope is empty"
     ranges = sorted(key_range for scope in destinations.values() for key_range in scope)
     for one, next_one in pairwise(ranges):
         if next_one[0] <= one[1]:
-            return "overlapping scopes", f"{tuple(one)} and {tuple(next_one)} are both answered for"
+            return "overlapping scopes", f"scopes {tuple(one)} and {tuple(next_one)} overlap"
     hole = first_hole(message.ranges, ranges)
     if hole is not None:
-        return "missing scope", f"nobody answers for position {hole}"
+        return "missing scope", f"no scope covers ring position {hole}"
     return None
 
 

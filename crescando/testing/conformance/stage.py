@@ -109,7 +109,7 @@ class Stage:
         try:
             self.cores[me].on_message(peer, message, self.now_s())
         except Exception as error:
-            text = f"{me} raised {error!r} on {message!r} of {peer}"
+            text = f"{me} raised {error!r} on {message!r} from {peer}"
             raise ConformanceError("noise", text, f"seed {self.seed}") from error
         self.need_turn(me)
 
@@ -137,7 +137,9 @@ class Stage:
         self.time.run_until(self.now_s() + seconds, events_max=EVENTS_MAX)
         if self.time.n_events >= EVENTS_MAX:
             raise ConformanceError(
-                "rest", f"{EVENTS_MAX} events by {self.now_s():.1f} s, and no end", f"seed {self.seed}"
+                "rest",
+                f"the simulation did not finish within {EVENTS_MAX} events ({self.now_s():.1f} s)",
+                f"seed {self.seed}",
             )
 
     def run_until(self, condition: Callable[[], bool], limit_s: float) -> bool:

@@ -30,5 +30,5 @@ def attempt(run: Run, draw: Draw, seed: int, *, faults: Sequence[Fault] | None =
         return run(seed, faults=faults)
     except Exception as error:  # noqa: BLE001  # Whatever it is, it is this seed's finding.
         where = traceback.extract_tb(error.__traceback__)[-1]
-        broke_down = f"the run broke down: {error!r} in {where.name}, {where.filename}:{where.lineno}"
+        broke_down = f"the run failed: {error!r} in {where.name}, {where.filename}:{where.lineno}"
         return Verdict(seed, [broke_down], draw(seed) if faults is None else list(faults))

@@ -1,7 +1,6 @@
-"""What a simulation of the order needs to know of a Config and its messages.
+"""The interface between a routing plug-in and the ordering simulation.
 
-Users test their own routing plug-ins by writing a `Scenario` for them; the
-world, the faults and the checkers stay the same.
+To test a plug-in with the built-in faults and checkers, write a `Scenario` for it.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from crescando.types import KeyRange, MessageKind, ProcessId
 
 @dataclass(frozen=True, slots=True)
 class Draft:
-    """A message that some process is about to send; its number and sender come later."""
+    """A message to be sent, before its sender and number are assigned."""
 
     kind: MessageKind
     table: int
@@ -27,41 +26,39 @@ class Draft:
 
 
 class Scenario(Protocol):
-    """A Config under test: how it begins, and what is sent.
+    """A Config under test, with its initial state and workload.
 
-    Every draw must come from the given `rng`, or a run cannot be repeated by
-    its seed.
+    All randomness must come from the ``rng`` argument, so that a seed reproduces its run.
 
     Attributes
     ----------
     judge : Judge
-        Says a second time, independently, who receives what; `ConfigJudge()`
-        takes the Config's own scalar methods for it.
+        Computes the expected destinations. ``ConfigJudge()`` uses the Config's own methods.
     """
 
     @property
     def judge(self) -> Judge: ...
 
     def founders(self, rng: random.Random) -> tuple[ProcessId, ...]:
-        """Give the processes that the first Config has as members, two at least."""
+        """Return the members of the initial Config, at least two."""
         ...
 
     def genesis(self, rng: random.Random, founders: Sequence[ProcessId]) -> Config:
-        """Give the Config before the first message."""
+        """Return the initial Config."""
         ...
 
     def view(self, config: Config) -> Any:
-        """Turn the first Config into what the judge works on."""
+        """Convert the initial Config to the representation that `judge` uses."""
         ...
 
     def join(self, process: ProcessId) -> bytes:
-        """Give the configuration message by which a new process joins; its first one."""
+        """Return the configuration message that a new process sends first, to join."""
         ...
 
     def suspect(self, process: ProcessId) -> bytes:
-        """Give the configuration message that makes a process fail, by one member's word."""
+        """Return the configuration message with which a single member declares a process failed."""
         ...
 
     def draw(self, rng: random.Random, me: ProcessId, processes: Sequence[ProcessId]) -> Draft:
-        """Draw a message of `me`; `processes` are all that ever were, ascending."""
+        """Return a random message from `me`. `processes` lists all past and current processes, sorted."""
         ...

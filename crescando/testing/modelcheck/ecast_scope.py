@@ -204,7 +204,7 @@ class ECastScope:
     def _look_at_end(self, before: Ending | None, after: Ending) -> Seen:
         had, told = (len(before.delivered), before.stable) if before is not None else (0, 0)
         facts: list[Fact] = []
-        faults = [f"unexpected: {after.me} is told {what}" for what in after.unexpected]
+        faults = [f"unexpected: {after.me} received {what}" for what in after.unexpected]
         for index in range(had, len(after.delivered)):
             position, sender, number = after.delivered[index]
             earlier = after.delivered[:index]

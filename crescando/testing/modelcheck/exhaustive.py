@@ -64,11 +64,11 @@ class Exploration:
     violations: dict[str, Violation] = field(default_factory=dict)
 
     def __str__(self) -> str:
-        reach = "to their ends" if self.is_whole else f"of {self.depth} actions"
+        reach = "run to completion" if self.is_whole else f"of {self.depth} actions"
         return (
             f"{self.schedules:,} schedules {reach}, {self.with_leader_change:,} with a leader change; "
             f"{self.states:,} states, {self.transitions:,} transitions, {self.turns:,} turns, "
-            f"{self.at_rest:,} states at rest, {len(self.violations)} kinds of violation"
+            f"{self.at_rest:,} quiescent states, {len(self.violations)} kinds of violation"
         )
 
 

@@ -134,7 +134,7 @@ class MembershipScope(BroadcastScope):
             if isinstance(sent, Accept | Accepted) and sent.instance > learned + self.alpha:
                 faults.append(f"early: {after.me} takes part in {sent.instance} and has learned {learned}")
             if isinstance(sent, CanvassReply | HeartbeatReply | Promise) and sent.learned > learned:
-                faults.append(f"claim: {after.me} has learned {learned}, and says {sent}")
+                faults.append(f"claim: {after.me} has learned {learned}, but sends {sent}")
         facts = dict.fromkeys(fact for fact in seen.facts if fact[0][0] != "membership")
         demands = [fact for fact in seen.facts if fact[0][0] == "membership"]
         # What is given out must be decided; one that was never proposed is not decided either.
@@ -178,7 +178,7 @@ class MembershipScope(BroadcastScope):
             if left:
                 yield f"hole: {me} proposed {left} and never learns beyond {learned}"
             if order.memberships[-1].start > learned + 1:
-                yield f"halfway: {order.memberships[-1]} never comes into force at {me}, which leads"
+                yield f"halfway: {order.memberships[-1]} never takes effect at the leader {me}"
 
     def can_go_on(self, live: Mapping[ProcessId, Member], facts: Facts) -> bool:
         """Whether enough run to decide whatever comes after all that anybody running has learned."""
@@ -195,15 +195,15 @@ class MembershipScope(BroadcastScope):
         if len(leaders) != 1:
             yield f"leaders: {leaders} lead {newest}"
         if len(memberships) != 1:
-            yield f"beliefs: the members believe in {memberships}"
+            yield f"beliefs: the members disagree on the membership: {memberships}"
         learned = {str(me): process.learned for me, process in members.items()}
         if len(set(learned.values())) > 1:
-            yield f"unheard: not all have learned the same: {learned}"
+            yield f"unheard: the members have learned different instances: {learned}"
         if any(process.broadcast.learned < newest.start - 1 for process in members.values()):
-            yield f"halfway: {newest} is not in force everywhere: {learned}"
+            yield f"halfway: {newest} is not in effect everywhere: {learned}"
         for me in live:
             if me not in members and me in self.genesis.members:
-                yield f"lingering: {me} has left with {newest} and was not let go"
+                yield f"lingering: {me} was removed by {newest} but was not dismissed"
         for me, why in stopped.items():
             if me in newest.members or not why.startswith("removed"):
                 yield f"stopped: {me}: {why}"

@@ -276,5 +276,9 @@ class Whole:
         if kind not in ("deliver", "lose"):
             return " ".join([str(kind), *names])
         head = state.queues[self._link[int(action[1]), int(action[2])]][0]
-        events = {END: "the session ends", BEGIN: "a session begins", REFUSED: "no session is to be had"}
+        events = {
+            END: "the connection closes",
+            BEGIN: "a connection opens",
+            REFUSED: "the connection is refused",
+        }
         return f"{kind} {names[0]}→{names[1]}: {events.get(head) or self.turns.messages[head]}"

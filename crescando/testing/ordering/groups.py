@@ -91,7 +91,7 @@ class Groups:
         if message.kind is MessageKind.CONFIG:
             return dict.fromkeys(sorted(self._told(self._after(message))), ())
         if not 0 <= message.table < len(self.groups) or not self.groups[message.table]:
-            raise Refusal(f"there is nobody in group {message.table}")
+            raise Refusal(f"group {message.table} is empty")
         group = self.groups[message.table]
         if message.kind is MessageKind.READ:
             return {group[message.replica_offset % len(group)]: message.ranges}
@@ -130,7 +130,7 @@ class Groups:
         try:
             body = _DECODER.decode(message.payload)
         except msgspec.MsgspecError:
-            raise Refusal("this is no change of groups") from None
+            raise Refusal("the message is not a group change") from None
         match body:
             case Enter() if sender not in members and message.number == 1:
                 smallest = min(range(len(self.groups)), key=lambda index: (len(self.groups[index]), index))
@@ -143,7 +143,7 @@ class Groups:
                 return self._moved(accused, None)
             case Move(process, group) if process in members and 0 <= group < len(self.groups):
                 return self._moved(process, group)
-        raise Refusal(f"{body} makes no sense now")
+        raise Refusal(f"{body} is not valid in the current configuration")
 
     def _moved(self, process: ProcessId, into: int | None) -> Self:
         groups = [{member for member in group if member != process} for group in self.groups]

@@ -1,4 +1,4 @@
-"""One seed of the order alone, from beginning to verdict: run it under faults, heal it, judge it."""
+"""Run one seed of the ordering simulation: inject faults, recover, and check the invariants."""
 
 from __future__ import annotations
 
@@ -55,17 +55,18 @@ def run_order_seed(
     faults: Sequence[Fault] | None = None,
     kinds: tuple[str, ...] = ORDER_KINDS,
 ) -> Verdict:
-    """Run one seed of the order alone.
+    """Simulate the ordering layer for one seed and return the verdict.
 
     Parameters
     ----------
     seed : int
+        Determines the whole run.
     scenario : Scenario, optional
-        The Config under test and its messages; groups of processes by default.
+        The Config under test and its messages. The default routes to groups of processes.
     factories : Factories, optional
-        Other process parts, to plant a fault.
+        Replacement components, for example with a planted bug.
     faults : sequence of Fault, optional
-        A schedule instead of the seed's own, to replay or cut down a failure.
+        Replaces the seed's fault schedule, to replay or shrink a failure.
     kinds : tuple of str, optional
         The kinds of fault to draw from.
     """
@@ -112,7 +113,10 @@ def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
     ]
     if world.time.n_events >= ORDER_EVENTS_MAX:
         # Nothing can be told of the end of a run that was broken off.
-        violations.append(f"rest: {ORDER_EVENTS_MAX} events by {world.time.now_s():.1f} s, and no end")
+        violations.append(
+            f"rest: the simulation did not finish within {ORDER_EVENTS_MAX} events "
+            f"({world.time.now_s():.1f} s)"
+        )
     else:
         violations += check_liveness(trace, q, correct=correct)
         violations += _check_rest(world)
@@ -128,11 +132,11 @@ def _check_rest(world: OrderWorld) -> Violations:
     configs: dict[bytes, list[ProcessId]] = {}
     leader = world.leader()
     if world.is_healed_whole and not world.group.is_whole():
-        found.append(f"membership: {world.group.newest()} is not what was meant")
+        found.append(f"membership: {world.group.newest()} is not the intended membership")
     for router in world.group.members():
         process = router.me
         if router.n_pending:
-            found.append(f"memory: {process} keeps {router.n_pending} stable runs")
+            found.append(f"memory: {process} retains {router.n_pending} stable batches")
         if leader is not None and router.mseq.position == world.router(leader).mseq.position:
             configs.setdefault(router.mseq.config.digest(), []).append(process)
     if len(configs) > 1:

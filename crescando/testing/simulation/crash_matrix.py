@@ -223,7 +223,7 @@ class Matrix:
         longest_s = max((each.outage_s for each in self.rounds), default=0.0)
         lines.append(f"{len(self.rounds)} rounds, {sum(struck.values())} crashes")
         lines.append(f"without a crash: {', '.join(self.bare) or 'none'}")
-        lines.append(f"longest time for which some row could not be read: {longest_s:.2f} s")
+        lines.append(f"longest read outage of any row: {longest_s:.2f} s")
         lines.append(f"rounds with a violation, such as a lost write: {len(self.failing)}")
         for each in self.failing:
             lines.append(f"  round {each.number}, {each.aim}: {'; '.join(each.violations)[:400]}")

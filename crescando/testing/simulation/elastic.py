@@ -506,8 +506,8 @@ def check_changes(world: ElasticCluster, facts: Facts) -> Violations:
         if fate.is_open:
             ready = next(each.ready for each in facts.layouts.last.changes if each.id == fate.change.id)
             found.append(
-                f"moves: the {fate.kind} that began at {fate.began} is under way for ever; of its "
-                f"copies {fate.change.copies} {ready} are ready"
+                f"moves: the {fate.kind} that began at {fate.began} never completes; of its transfers "
+                f"{fate.change.copies}, {ready} are ready"
             )
     return found
 
@@ -526,12 +526,12 @@ def check_rest(world: ElasticCluster, facts: Facts) -> Violations:
         if wrong:
             found.append(f"rest: {process} holds {engine.arcs}, not {owned}")
         if engine.images:
-            found.append(f"rest: {process} has {len(engine.images)} images open")
+            found.append(f"rest: {process} has {len(engine.images)} range snapshots open")
         if len(engine.areas):
-            found.append(f"rest: {process} has {len(engine.areas)} areas beside its engine")
+            found.append(f"rest: {process} still has {len(engine.areas)} shadow engines")
         if not owned and engine.statistics()["rows"]:
-            found.append(f"rest: {process} owns nothing and has {engine.statistics()['rows']} rows")
+            found.append(f"rest: {process} owns no range but has {engine.statistics()['rows']} rows")
     for process, peer in world.network.sessions():
         if process.role == peer.role == "storage" and not config.changes:
-            found.append(f"rest: {process} and {peer} still have a session")
+            found.append(f"rest: {process} and {peer} are still connected")
     return found

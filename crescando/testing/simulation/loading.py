@@ -442,10 +442,10 @@ def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
     found += check_counts(facts.q, world.workload, told)
     for key, (what, _) in world.load_tokens.items():
         if key[0] in facts.correct and key not in world.outcomes_of_loads:
-            found.append(f"loads: {key[0]} waits for its {what} {key[1]} for ever")
+            found.append(f"loads: {key[0]} never receives the outcome of its {what} {key[1]}")
     config = facts.layouts.last
     found += [
-        f"loads: {each.id} is open, though its lease of {each.lease_ms} ms was over long ago"
+        f"loads: {each.id} is still open long after its lease of {each.lease_ms} ms expired"
         for each in config.loads.open
         if each.lease_ms <= SHORT_LEASE_MS
     ]
@@ -454,7 +454,7 @@ def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
         if process not in facts.correct:
             continue
         if core.staging.n_lacking and not config.loads.open:
-            found.append(f"loads: {process} lacks bytes for ever")
+            found.append(f"loads: {process} never receives its missing chunks")
         statistics = world.nodes[process].engine.statistics()
         if config.owned_arcs(process) and not config.loads.open and statistics["staged_rows"]:
             found.append(f"loads: {process} has {statistics['staged_rows']} rows of loads that have ended")
@@ -465,5 +465,5 @@ def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
             if process in facts.correct and arc in config.owned_arcs(process)
         }
         if len(digests) > 1:
-            found.append(f"loads: owners of {arc} have staged different things")
+            found.append(f"loads: owners of {arc} have staged different rows")
     return found

@@ -186,7 +186,7 @@ class PinningCluster(ElasticCluster):
             self.count(f"pin_{answer.kind}")
             return
         if asking.asked_s >= script.until_s and not isinstance(asking.question, Renew):
-            text = f"{asking.process} answers from {script.pin} at {asking.asked_s:.3f} s"
+            text = f"{asking.process} serves a read from {script.pin} at {asking.asked_s:.3f} s"
             self._late.append((asking.process, text))
         if isinstance(answer, Kept):
             script.holdings.setdefault(asking.process, answer.holding)
@@ -210,7 +210,9 @@ class PinningCluster(ElasticCluster):
 
 def check_pins(world: PinningCluster, facts: Facts) -> Violations:
     """Whatever was given of a pin is what the model had at its place, and nobody keeps one for ever."""
-    found: Violations = [f"pins: {late}, though its lease was over" for late in world.late_answers(facts)]
+    found: Violations = [
+        f"pins: {late}, although its lease had expired" for late in world.late_answers(facts)
+    ]
     wanted: dict[PinId, list[Seen]] = {}
     for seen in world.seen:
         wanted.setdefault(seen.pin, []).append(seen)
@@ -224,20 +226,21 @@ def check_pins(world: PinningCluster, facts: Facts) -> Violations:
             for seen in wanted.pop(pin, ()):
                 inside = rows_in(model, world.workload, (seen.key_range,))
                 if seen.rows != inside:
-                    found.append(f"pins: {seen.process} gives {seen.rows} of {pin}, not {inside}")
+                    found.append(f"pins: {seen.process} returns {seen.rows} from {pin}, not {inside}")
         if appended.destinations is not None and appended.message.kind is MessageKind.WRITE:
             step = interpret(world.workload, appended)
             if step is not None:
                 model.write(step)
     found += [
-        f"pins: {pin} is in no order, and {seen[0].process} gives rows of it" for pin, seen in wanted.items()
+        f"pins: {pin} is not in the log, but {seen[0].process} returns rows from it"
+        for pin, seen in wanted.items()
     ]
     for process, core in world.storages().items():
         if process in facts.correct and len(core.pins):
-            found.append(f"pins: {process} keeps {len(core.pins)} of them for ever")
+            found.append(f"pins: {process} never releases {len(core.pins)} pins")
         engine = world.nodes[process].engine
         if process in facts.correct and engine is not None and engine.statistics()["pinned_bytes"]:
-            found.append(f"pins: {process} has rows in memory that no pin keeps any more")
+            found.append(f"pins: {process} retains rows that no pin refers to")
     return found
 
 
@@ -248,5 +251,5 @@ def _check_holdings(script: PinScript, position: int, facts: Facts) -> Violation
         if holding.position != position:
             found.append(f"pins: {process} has {script.pin} at {holding.position}, not at {position}")
         if holding.arcs != config.owned_arcs(process):
-            found.append(f"pins: {process} says it owned {holding.arcs} at {position}")
+            found.append(f"pins: {process} reports that it owned {holding.arcs} at {position}")
     return found

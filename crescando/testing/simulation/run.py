@@ -54,21 +54,21 @@ def run_seed(
     faults: list[Fault] | None = None,
     kinds: tuple[str, ...] = KINDS,
 ) -> Verdict:
-    """Run one seed.
+    """Simulate a whole cluster for one seed and return the verdict.
 
     Parameters
     ----------
     seed : int
     engine : callable
-        Makes each storage process's engine.
+        Creates each storage process's engine.
     judge : Judge, optional
-        Decides who ought to receive what; the Config itself by default.
+        Computes the expected destinations. The default uses the Config itself.
     view : callable, optional
-        Turns the first Config into what the judge works on.
+        Converts the initial Config to the representation that `judge` uses.
     factories : Factories, optional
-        Other process parts, to plant a fault.
+        Replacement components, for example with a planted bug.
     faults : list of Fault, optional
-        A schedule instead of the seed's own, to replay or cut down a failure.
+        Replaces the seed's fault schedule, to replay or shrink a failure.
     kinds : tuple of str, optional
         The kinds of fault to draw from.
     """
@@ -160,7 +160,9 @@ def judge_cluster(
     ]
     if world.time.n_events >= EVENTS_MAX:
         # Nothing can be told of the end of a run that was broken off.
-        circles = f"rest: {EVENTS_MAX} events by {world.time.now_s():.1f} s, and no end"
+        circles = (
+            f"rest: the simulation did not finish within {EVENTS_MAX} events ({world.time.now_s():.1f} s)"
+        )
         return Verdict(world.seed, [*violations, circles], faults, dict(world.counted))
     violations += check_liveness(trace, q, correct=correct)
     steps = {
@@ -187,7 +189,7 @@ def judge_cluster(
         held=layouts.held,
     )
     violations += [
-        f"memory: {process} keeps {node.core.n_pending} stable runs"
+        f"memory: {process} retains {node.core.n_pending} stable batches"
         for process, node in world.nodes.items()
         if node.is_alive and isinstance(node.core, Router) and node.core.n_pending
     ]
@@ -243,7 +245,7 @@ def _check_answers(world: SimulatedCluster, correct: set[ProcessId]) -> Violatio
             continue
         for token, step in script.steps.items():
             if (process, token) not in world.outcomes:
-                found.append(f"answered: {process} waits for token {token}, {step}, for ever")
+                found.append(f"answered: {process} never receives the outcome of token {token}, {step}")
     return found
 
 
@@ -260,7 +262,7 @@ def _check_replicas(world: SimulatedCluster, model: Model, q: Judgement, config:
             digests.setdefault(engine.digest(workload.schema.id, arc), []).append(process)
             held, wanted = answered(engine, workload, (arc,)), rows_in(model, workload, (arc,))
             if held != wanted:
-                found.append(f"replica: {process} answers {held} for {arc}, not {wanted}")
+                found.append(f"replica: {process} returns {held} for {arc}, not {wanted}")
         if len(digests) > 1:
             found.append(f"replica: digests of {arc} differ: {digests}")
     return found

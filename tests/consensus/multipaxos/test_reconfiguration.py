@@ -478,7 +478,7 @@ def test_only_a_leader_takes_a_change_and_one_at_a_time() -> None:
     group.join(R5)
     group.run(1.0)
 
-    assert "does not lead" in group.change(R2, remove=R3)
+    assert "is not the leader" in group.change(R2, remove=R3)
     assert group.change(R1, add=R4) == ""
     assert "in flight" in group.change(R1, add=R5)
     group.run(1.0)

@@ -68,7 +68,7 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
 @pytest.mark.parametrize(
     ("message", "reason"),
     [
-        (CreateTable(schema("a")), "'a' exists already"),
+        (CreateTable(schema("a")), "'a' already exists"),
         (DropTable("bb"), "did you mean 'b'"),
         (AddColumn("z", NEW), "no table is named 'z'"),
         (DropColumn("z", "v"), "no table is named 'z'"),

@@ -143,7 +143,7 @@ def test_a_sender_that_fails_before_its_copy_arrived_drops_the_change_and_what_b
     assert world.config.ring == before
     assert world.config.layout == fault
     assert NEW not in world.written(160)
-    assert "not under way" in refusal(world.config, NEW, Ready(first, 0))
+    assert "not in progress" in refusal(world.config, NEW, Ready(first, 0))
 
 
 def test_a_sender_that_fails_after_its_copy_arrived_drops_nothing() -> None:
@@ -223,7 +223,7 @@ def test_whoever_takes_part_may_give_up_and_nobody_else_of_the_storage_processes
     change, copies = world.begin(Expand(NEW, 150))
     (copy,) = copies
 
-    assert "has no part" in refusal(world.config, A, DropChange(change, "why not"))
+    assert "does not take part" in refusal(world.config, A, DropChange(change, "why not"))
     told = world.send(copy.receiver, DropChange(change, "no room"))
 
     assert world.config.changes == ()
@@ -236,29 +236,29 @@ def test_a_change_planned_for_another_layout_is_refused() -> None:
     stale = Reconfigure(Expand(NEWER, 250), planned, world.config.layout)
     world.begin(Expand(NEW, 150))
 
-    assert "not the present one; plan again" in refusal(world.config, CLIENT, stale)
+    assert "outdated layout; plan again" in refusal(world.config, CLIENT, stale)
 
 
 def test_a_process_with_a_part_in_a_change_cannot_leave() -> None:
     world = World(4, 2)
     world.begin(Expand(NEW, 150))
 
-    assert "has a part in a change" in refusal(world.config, NEW, Leave(NEW))
+    assert "takes part in a keyspace change" in refusal(world.config, NEW, Leave(NEW))
 
 
 @pytest.mark.parametrize(
     ("transformation", "copies", "text"),
     [
-        (Expand(NEW, 150), (), "nobody copies ring range"),
-        (Expand(NEW, 150), (Copy(D, NEW, (KeyRange(100, 199),)),), "not the sender's to give"),
-        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(100, 180),)),), "not cut where partitions begin"),
-        (Expand(NEW, 150), (Copy(B, NEW, ()),), "not cut where partitions begin"),
-        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(0, 199),)),), "more than the receiver needs"),
-        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(100, 199),)),) * 2, "told before"),
-        (Expand(NEW, 150), (Copy(B, A, (KeyRange(100, 199),)),), "more than the receiver needs"),
-        (Expand(NEW, 150), (Copy(CLIENT, NEW, (KeyRange(100, 199),)),), "has failed or answers no more"),
-        (Expand(ProcessId("storage", "x"), 150), (), "no member; start it"),
-        (Expand(A, 150), (), "has a ring position already"),
+        (Expand(NEW, 150), (), "no transfer copies ring range"),
+        (Expand(NEW, 150), (Copy(D, NEW, (KeyRange(100, 199),)),), "the sender does not own"),
+        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(100, 180),)),), "not aligned with partition boundaries"),
+        (Expand(NEW, 150), (Copy(B, NEW, ()),), "not aligned with partition boundaries"),
+        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(0, 199),)),), "the receiver does not need"),
+        (Expand(NEW, 150), (Copy(B, NEW, (KeyRange(100, 199),)),) * 2, "listed twice"),
+        (Expand(NEW, 150), (Copy(B, A, (KeyRange(100, 199),)),), "the receiver does not need"),
+        (Expand(NEW, 150), (Copy(CLIENT, NEW, (KeyRange(100, 199),)),), "has failed or is not responding"),
+        (Expand(ProcessId("storage", "x"), 150), (), "not a member; start it"),
+        (Expand(A, 150), (), "already has a ring position"),
         (Expand(NEW, 100), (), "is taken by"),
         (Contract(NEW), (), "has no ring position"),
     ],
@@ -277,18 +277,18 @@ def test_storage_processes_do_not_begin_changes_and_only_receivers_are_ready() -
     assert "only clients and supers" in refusal(world.config, A, body)
 
     change, _ = world.begin(Expand(NEW, 150))
-    assert "not the receiver of copy 0" in refusal(world.config, B, Ready(change, 0))
-    assert "not the receiver of copy 7" in refusal(world.config, NEW, Ready(change, 7))
-    assert "not the receiver of copy -1" in refusal(world.config, NEW, Ready(change, -1))
+    assert "not the receiver of range transfer 0" in refusal(world.config, B, Ready(change, 0))
+    assert "not the receiver of range transfer 7" in refusal(world.config, NEW, Ready(change, 7))
+    assert "not the receiver of range transfer -1" in refusal(world.config, NEW, Ready(change, -1))
 
 
 def test_below_the_replication_factor_nobody_leaves_the_ring() -> None:
     world = World(3, 3)
 
-    with pytest.raises(SpecError, match="replicas need as many processes"):
+    with pytest.raises(SpecError, match="too few processes would remain"):
         world.begin(Contract(A))
     body = Reconfigure(Contract(A), (), world.config.layout)
-    assert "replicas need as many processes" in refusal(world.config, CLIENT, body)
+    assert "too few processes would remain" in refusal(world.config, CLIENT, body)
 
 
 def test_no_change_leaves_fewer_copies_that_live_unless_it_is_forced() -> None:
@@ -300,11 +300,11 @@ def test_no_change_leaves_fewer_copies_that_live_unless_it_is_forced() -> None:
 
     told = refusal(world.config, CLIENT, body)
 
-    assert "ring range [100, 199] would have 1 copies that live instead of 2" in told
-    assert "replace what has failed first, or force it" in told
+    assert "ring range [100, 199] would have 1 live replicas instead of 2" in told
+    assert "replace the failed processes first, or force it" in told
     aside = Rebalance(C, 450)
     copies = make_plan(world.config.ring, aside, failed=frozenset({D})).copies
-    assert "replace what has failed first" in refusal(
+    assert "replace the failed processes first" in refusal(
         world.config, CLIENT, Reconfigure(aside, copies, world.config.layout)
     )
 
@@ -338,14 +338,14 @@ def test_by_force_fewer_processes_are_left_than_copies_are_promised_and_expansio
     assert world.written(50) == world.read(50) == {B, C}
     assert world.config.owned_arcs(A) == ()
     assert Rubberband.decode(world.config.encode()) == world.config
-    assert "3 replicas need as many processes" in refusal(
+    assert "too few processes would remain for 3 replicas" in refusal(
         world.config, CLIENT, Reconfigure(Contract(B), (), change)
     )
 
     world.begin(Contract(B, force=True))
     assert world.read(50) == {C}
     body = Reconfigure(Contract(C, force=True), (), world.config.layout)
-    assert "nobody else holds anything" in refusal(world.config, CLIENT, body)
+    assert "no other process holds data" in refusal(world.config, CLIENT, body)
 
     for newcomer, at in ((NEW, 150), (A, 0)):
         world.arrive(*world.begin(Expand(newcomer, at)))

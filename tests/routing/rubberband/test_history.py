@@ -216,7 +216,7 @@ def test_a_change_whose_receiver_fails_is_dropped_after_the_failure() -> None:
 
     told = world.tell(super_(0), Suspect(NEW))
 
-    assert told == [Failed(NEW), Dropped(change, f"{NEW} is out")]
+    assert told == [Failed(NEW), Dropped(change, f"{NEW} is no longer a member")]
 
 
 def test_a_change_whose_sender_answers_no_more_is_dropped() -> None:
@@ -229,7 +229,7 @@ def test_a_change_whose_sender_answers_no_more_is_dropped() -> None:
     told = world.tell(super_(0), Suspect(B))
 
     assert told[0] == Unavailable(B, (world.config.ring.arcs[0],))
-    assert told[1:] == [Dropped(began.change, f"{B} does not answer")]
+    assert told[1:] == [Dropped(began.change, f"{B} is not responding")]
 
 
 def test_tables() -> None:

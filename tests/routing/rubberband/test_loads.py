@@ -56,7 +56,7 @@ def test_a_lease_that_was_renewed_is_not_over() -> None:
     ("body", "role"), [(ExpireLoad(AT, 0), "client"), (CommitLoad(AT, 7, "j", 0, ()), "super")]
 )
 def test_supers_end_what_is_over_and_nothing_else(body: Any, role: str) -> None:
-    with pytest.raises(Refusal, match="may not order"):
+    with pytest.raises(Refusal, match="may not submit"):
         ordered(ordered(NO_LOADS, begin()), body, role=role)
 
 
@@ -67,7 +67,7 @@ def test_a_load_that_may_fail_is_sealed_once_and_published() -> None:
     with pytest.raises(Refusal, match="sealed and published"):
         ordered(loads, CommitLoad(AT, 7, "j", 0, ()))
     sealed = ordered(loads, SealLoad(AT, 7, "j", 0, ()))
-    with pytest.raises(Refusal, match="sealed, with other attempts"):
+    with pytest.raises(Refusal, match="sealed with different attempts"):
         ordered(sealed, SealLoad(AT, 7, "j", 0, (Winner(0, 4, 1, 10),)))
     assert ordered(sealed, PublishLoad(AT, 7, "j", 0)).jobs == ((7, "j", 0),)
 
@@ -81,7 +81,7 @@ def test_partitions_are_named_once_and_in_order(partitions: tuple[int, ...]) -> 
 
 @pytest.mark.parametrize("winner", [(-1, 0), (1 << 20, 0), (0, -1), (0, 1 << 42)])
 def test_a_winner_that_no_engine_takes_ends_no_load(winner: tuple[int, int]) -> None:
-    with pytest.raises(Refusal, match="partitions are numbers up to"):
+    with pytest.raises(Refusal, match="partition numbers must be between"):
         ordered(ordered(NO_LOADS, begin()), CommitLoad(AT, 7, "j", 0, (Winner(*winner, 1, 1),)))
 
 
@@ -122,7 +122,7 @@ def test_a_load_is_sealed_again_with_the_same_attempts_only() -> None:
 
     assert [order.kind for order in sealed.orders(SealLoad(AT, 7, "j", 0, winners), again)] == ["seal"]
     assert again.open[0].sealed == sealed.open[0].sealed
-    with pytest.raises(Refusal, match="sealed, with other attempts"):
+    with pytest.raises(Refusal, match="sealed with different attempts"):
         ordered(again, SealLoad(AT, 7, "j", 0, (Winner(0, 5, 1, 10),)))
     assert ordered(again, PublishLoad(AT, 7, "j", 0)).jobs == ((7, "j", 0),)
 
@@ -148,7 +148,7 @@ def test_a_load_ends_when_everybody_who_holds_it_has_said_that_he_has_all_of_it(
         said(loads, STORAGES[0])
     loads = ordered(loads, CloseLoad(AT))
     assert ordered(loads, CloseLoad(AT)) == loads
-    with pytest.raises(Refusal, match="may not order"):
+    with pytest.raises(Refusal, match="may not submit"):
         ordered(loads, HaveLoad(AT, digest_of([(0, 4)])))
     loads = said(said(said(loads, STORAGES[0]), STORAGES[1], attempt=5), STORAGES[2])
     with pytest.raises(Refusal, match=r"storage/s1#0$"):

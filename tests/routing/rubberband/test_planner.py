@@ -133,7 +133,7 @@ def test_the_best_plan_is_the_one_that_brute_force_finds(n: int, f: int) -> None
             brute = BruteForce(ring, transformed(ring, transformation), lost)
             solutions = {edges: brute.risk(edges) for edges in brute.solutions()}
             if not solutions:
-                with pytest.raises(SpecError, match="no replica lives"):
+                with pytest.raises(SpecError, match="no live replica"):
                     make_plan(ring, transformation, failed=lost)
                 continue
             plan = make_plan(ring, transformation, failed=lost)
@@ -223,15 +223,15 @@ def test_no_plan_depends_on_the_order_in_which_failures_are_named() -> None:
 @pytest.mark.parametrize(
     ("transformation", "text"),
     [
-        (Expand(A, 150), "has a ring position already"),
+        (Expand(A, 150), "already has a ring position"),
         (Expand(E, 100), "is taken by"),
-        (Expand(E, -1), "does not lie in"),
-        (Expand(E, RING_MAX + 1), "does not lie in"),
-        (Expand(ProcessId("client", "c"), 150), "no storage process"),
+        (Expand(E, -1), "is outside"),
+        (Expand(E, RING_MAX + 1), "is outside"),
+        (Expand(ProcessId("client", "c"), 150), "not a storage process"),
         (Contract(E), "has no ring position"),
-        (Contract(A), "replicas need as many processes"),
+        (Contract(A), "too few processes would remain"),
         (Replace(E, F), "has no ring position"),
-        (Replace(A, B), "has a ring position already"),
+        (Replace(A, B), "already has a ring position"),
         (Rebalance(E, 150), "has no ring position"),
         (Rebalance(A, 100), "is taken by"),
     ],
@@ -267,14 +267,14 @@ def test_one_that_does_not_answer_sends_nothing() -> None:
     plan = make_plan(ring, Replace(A, E), silent=frozenset({A}))
 
     assert [copy.sender for copy in plan.copies] == [B, D]
-    with pytest.raises(SpecError, match="of which no replica lives"):
+    with pytest.raises(SpecError, match="which has no live replica"):
         make_plan(ring, Replace(A, E), failed=frozenset({A}), silent=frozenset({B}))
 
 
 def test_one_that_does_not_answer_cannot_be_given_more() -> None:
     ring = Ring((0, 100, 200, 300), (A, B, C, D), 2)
 
-    with pytest.raises(SpecError, match=f"{C} does not answer, and would have to receive rows"):
+    with pytest.raises(SpecError, match=f"{C} would have to receive rows but is not responding"):
         make_plan(ring, Contract(B), silent=frozenset({C}))
 
 

@@ -95,7 +95,7 @@ def test_impossible_ring_is_refused(ids: list[int], f: int, complaint: str) -> N
 
 @pytest.mark.parametrize(("n", "f", "promised"), [(3, 2, 3), (3, 3, 2), (4, 2, 9)])
 def test_a_ring_keeps_as_many_copies_as_are_promised_and_it_can(n: int, f: int, promised: int) -> None:
-    with pytest.raises(SpecError, match="do not keep"):
+    with pytest.raises(SpecError, match="is inconsistent with"):
         Ring(tuple(range(n)), tuple(map(storage, range(n))), f, promised)
 
 

@@ -94,7 +94,7 @@ def test_a_check_that_met_nothing_says_so() -> None:
     def only_reads(rng: random.Random, config: Config, sender: ProcessId, number: int) -> Message:
         return Message(sender, number, MessageKind.READ, 0, (FULL_RING,), 0, b"")
 
-    with pytest.raises(ValueError, match="shows nothing"):
+    with pytest.raises(ValueError, match="inconclusive"):
         check_config(lambda: Broadcast(faulty.MEMBERS), only_reads, seeds=2, elsewhere=False)
 
 

@@ -148,7 +148,7 @@ def test_a_fault_of_the_product_that_takes_two_faults_is_cut_down_to_those() -> 
             return run_shy(seed, faults=faults)
 
         least = shrink(run, verdict.faults)
-        print(f"seed {seed}: {len(verdict.faults)} faults, of which it takes {kinds_of(least)}")
+        print(f"seed {seed}: {len(verdict.faults)} faults, reduced to {kinds_of(least)}")
         assert least.violations == run(least.faults).violations != []
         assert all(
             run([*least.faults[:i], *least.faults[i + 1 :]]).is_correct for i in range(len(least.faults))

@@ -50,5 +50,5 @@ def _violations(seed: int, factories: Factories, kinds: tuple[str, ...]) -> list
     try:
         found = run_order_seed(seed, factories=factories, kinds=kinds).violations
     except (AssertionError, LookupError, ValueError) as error:
-        return [f"the run broke down: {error!r}"]
+        return [f"the run failed: {error!r}"]
     return [violation for violation in found if not any(word in violation for word in PROVES_NOTHING)]

@@ -37,5 +37,5 @@ def _violations(seed: int, kinds: tuple[str, ...], prefix: str) -> list[str]:
     try:
         found = run_elastic(seed, kinds=kinds).violations
     except BREAKS as error:
-        return [f"the run broke down: {error!r}"]
+        return [f"the run failed: {error!r}"]
     return [violation for violation in found if violation.startswith(prefix)]

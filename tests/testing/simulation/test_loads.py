@@ -135,7 +135,7 @@ def test_a_fault_planted_into_loads_is_found(
         try:
             found = run_loading_seed(seed, engine=small_engine).violations
         except (InvariantError, AssertionError, LookupError, ValueError) as error:
-            found = [f"the run broke down: {error!r}"]
+            found = [f"the run failed: {error!r}"]
         if found:
             record_property("seed", seed)
             print(f"{plant.__name__}: found by seed {seed}: {found[0][:160]}")

@@ -374,4 +374,4 @@ def _violations(seed: int, factories: Factories, kinds: tuple[str, ...]) -> list
         found = run(seed, factories, kinds).violations
         return [violation for violation in found if not violation.startswith("rest:")]
     except (AssertionError, LookupError, ValueError, np.exceptions.AxisError) as error:
-        return [f"the run broke down: {error!r}"]
+        return [f"the run failed: {error!r}"]
