@@ -10,11 +10,15 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parent.parent
-PAGES = sorted([ROOT / "README.md", *(ROOT / "docs").rglob("*.md")])
-LIMIT_S = 60
+PAGES = sorted([ROOT / "README.md", ROOT / "plugins" / "README.md", *(ROOT / "docs").rglob("*.md")])
+LIMIT_S = 600  # A hang guard, not a speed limit.
 
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)#:]+)(?:#[^)]*)?\)")
+
+
+def relative(page: Path) -> str:
+    return page.relative_to(ROOT).as_posix()
 
 
 def script(page: str) -> str:
@@ -46,7 +50,7 @@ SPARKS = ROOT / "docs" / "guides" / "spark.md"
 WITH_BLOCKS = [page for page in PAGES if page != SPARKS and BLOCK.search(page.read_text(encoding="utf-8"))]
 
 
-@pytest.mark.parametrize("page", WITH_BLOCKS, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", WITH_BLOCKS, ids=relative)
 def test_blocks_of_a_page_run(page: Path) -> None:
     done = run(script(page.read_text(encoding="utf-8")))
 
@@ -54,7 +58,7 @@ def test_blocks_of_a_page_run(page: Path) -> None:
 
 
 def test_the_pages_that_must_have_examples_have_some() -> None:
-    assert {"README.md", "plugins.md"} <= {page.name for page in WITH_BLOCKS}
+    assert {"README.md", "tutorial.md", "plugins.md"} <= {page.name for page in WITH_BLOCKS}
 
 
 def test_failing_block_fails_with_the_line_of_the_page() -> None:
@@ -70,7 +74,7 @@ def test_blocks_of_other_languages_are_left_alone() -> None:
     assert script("```sh\nexit 1\n```\n").strip() == ""
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=relative)
 def test_links_inside_the_repository_lead_somewhere(page: Path) -> None:
     targets = LINK.findall(page.read_text(encoding="utf-8"))
 
@@ -80,7 +84,7 @@ def test_links_inside_the_repository_lead_somewhere(page: Path) -> None:
 PATH = re.compile(r"`((?:[\w.]+/)*[\w]+(?:\.py|/))`")
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
+@pytest.mark.parametrize("page", PAGES, ids=relative)
 def test_files_that_a_page_names_exist(page: Path) -> None:
     named = set(PATH.findall(page.read_text(encoding="utf-8")))
 
@@ -90,7 +94,7 @@ def test_files_that_a_page_names_exist(page: Path) -> None:
 
 
 def test_every_invariant_that_the_code_names_is_on_its_page() -> None:
-    page = (ROOT / "docs" / "invariants.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs" / "internals" / "invariants.md").read_text(encoding="utf-8")
     listed = set(re.findall(r"^\| (INV-\d+) ", page, re.MULTILINE))
 
     named = set[str]()

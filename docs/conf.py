@@ -1,0 +1,57 @@
+"""Sphinx configuration. The build needs no network."""
+
+from __future__ import annotations
+
+from dataclasses import MISSING, fields
+from pkgutil import resolve_name
+from typing import Any
+
+from docutils.nodes import Node
+from sphinx.application import Sphinx
+from sphinx.util.docutils import SphinxDirective
+
+import crescando
+
+project = "crescando"
+release = crescando.__version__
+
+extensions = ["myst_parser", "sphinx.ext.autodoc", "sphinx.ext.napoleon", "sphinxarg.ext"]
+myst_heading_anchors = 3
+default_role = "py:obj"
+smartquotes = False  # Would turn --flag into a dash.
+
+autodoc_default_options = {"members": True}
+autodoc_member_order = "bysource"
+autodoc_typehints = "description"
+autodoc_typehints_description_target = "documented"
+autodoc_preserve_defaults = True
+python_maximum_signature_line_length = 100
+napoleon_google_docstring = False
+napoleon_use_ivar = True
+toc_object_entries_show_parents = "hide"
+
+html_theme = "furo"
+html_title = f"crescando {release}"
+html_show_copyright = False
+
+
+class Defaults(SphinxDirective):
+    """Render the defaults of a settings dataclass as a table."""
+
+    required_arguments = 1
+
+    def run(self) -> list[Node]:
+        rows = [
+            f"| `{field.name}` | `{_literal(field.default)}` |"
+            for field in fields(resolve_name(self.arguments[0]))
+            if field.default is not MISSING
+        ]
+        return self.parse_text_to_nodes("\n".join(["| Setting | Default |", "| --- | --- |", *rows]))
+
+
+def _literal(value: Any) -> str:
+    return f"{value:_}" if type(value) is int else repr(value)
+
+
+def setup(app: Sphinx) -> None:
+    app.add_directive("defaults", Defaults)
