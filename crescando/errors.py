@@ -1,41 +1,10 @@
-"""Every exception of crescando, and whose move each one is.
+"""The exceptions raised by crescando.
 
-::
+All derive from `CrescandoError`. A `StatementError` means that the statement is invalid and nothing
+changed. An `OperationError` concerns a submitted operation: check its ``applied`` attribute before
+retrying. A `TransportError` concerns connections or credentials.
 
-    CrescandoError
-    ├── SpecError                 the caller asked for a cluster that cannot be, or what none can do
-    ├── ClosedError               the store, session or handle is closed
-    ├── StatementError            the caller's statement is wrong; nothing was sent
-    │   ├── UnknownTableError     has .table and .nearest
-    │   ├── UnknownColumnError    has .column and .nearest
-    │   ├── TypeMismatchError     an operator or value does not fit a column's type
-    │   ├── PredicateError        has .text and .position
-    │   └── KeyUpdateError        an assignment to a key column
-    ├── OperationError            a statement was sent; .applied says what it did
-    │   ├── DeadlineError         the caller's wait ended; applied `unknown`
-    │   ├── RefusedError          refused alike everywhere; applied `no`
-    │   ├── LostError             every owner of a range failed; applied `unknown`
-    │   ├── CountUnknownError     a durable write of whose rows nobody can tell any more; applied `yes`
-    │   ├── ReturnedLostError     a durable write returned more rows than are kept; applied `yes`
-    │   ├── RowsRejectedError     some rows kept their values; applied `partial`
-    │   ├── ReadCancelledError    the caller called a read off
-    │   ├── ReadFailedError       a read met an erroneous row; it fails as a whole
-    │   ├── ReadLostError         a read lost its owner and keeps its place; retry it
-    │   ├── SnapshotExpiredError  a pinned snapshot is over: nobody keeps it any more
-    │   ├── NoQuorumError         no majority of routers; nothing can be ordered
-    │   ├── LoadConflictError     keys of a load are taken; nothing of it is shown; has .n_conflicts and .keys
-    │   ├── LoadGoneError         the load has ended: aborted, expired or taken over; applied `no`
-    │   ├── LoadLostError         rows of a load were lost before its commit; nothing of it is shown
-    │   └── MoveDroppedError      a change of the keyspace was dropped; the layout before it stands
-    ├── ConfigError               a routing plug-in broke its contract; names the plug-in
-    ├── TransportError
-    │   ├── CredentialsError      a key, certificate or list of them cannot be used; has .file
-    │   ├── SessionRefusedError   there is no session with a peer; has .peer and .is_permanent
-    │   ├── LocalProtocolError    we tried to send something illegal
-    │   └── RemoteProtocolError   the peer sent something illegal
-    └── InvariantError            a bug in crescando, never the caller's fault; the node stops
-
-Exceptions survive pickling: every constructor argument goes to ``super().__init__``.
+All exceptions can be pickled.
 """
 
 from __future__ import annotations
@@ -47,11 +16,11 @@ Applied = Literal["yes", "no", "partial", "unknown"]
 
 
 class CrescandoError(Exception):
-    """The parent of every error raised by crescando."""
+    """The base class of all crescando errors."""
 
 
 class SpecError(CrescandoError):
-    """The caller asked for a cluster that cannot be, or for what no cluster can do."""
+    """A cluster setting, schema or administrative request is invalid."""
 
 
 class ClosedError(CrescandoError):
@@ -63,7 +32,7 @@ _SHOWN_MAX = 4_000
 
 
 class StatementError(CrescandoError):
-    """The statement is wrong; it was not sent and nothing changed."""
+    """The statement is invalid. It was not sent and nothing changed."""
 
     def __str__(self) -> str:
         return _shown(super().__str__())
@@ -76,21 +45,26 @@ def _shown(text: str) -> str:
     return f"{text[: _SHOWN_MAX // 2]} … {text[-_SHOWN_MAX // 2 :]}"
 
 
+def counted(n: int, noun: str) -> str:
+    """Return a count and its noun for a message: ``1 row``, ``2 rows``."""
+    return f"{n} {noun}" if n == 1 else f"{n} {noun}s"
+
+
 def nearest_name(name: str, known: tuple[str, ...]) -> str | None:
-    """Give the known name closest to `name`, if one is close enough to suggest."""
+    """Return the known name most similar to `name`, or None if none is close."""
     found = get_close_matches(name, known, n=1, cutoff=0.5)
     return found[0] if found else None
 
 
 class UnknownTableError(StatementError):
-    """No table has this name.
+    """The table does not exist. ``nearest`` holds the most similar name, or None.
 
     Parameters
     ----------
     table : str
         The name that was not found.
     known : tuple of str
-        The tables that exist.
+        The existing tables.
     """
 
     def __init__(self, table: str, known: tuple[str, ...] = ()) -> None:
@@ -100,48 +74,53 @@ class UnknownTableError(StatementError):
 
     def __str__(self) -> str:
         hint = f"; did you mean {self.nearest!r}?" if self.nearest else ""
-        return f"no table is named {self.table!r}{hint}"
+        return f"table {self.table!r} does not exist{hint}"
 
 
 class UnknownColumnError(StatementError):
-    """The table has no column of this name.
+    """The column does not exist. ``nearest`` holds the most similar name, or None.
 
     Parameters
     ----------
     column : str
         The name that was not found.
     table : str
-        The table that was asked.
+        The table's name.
     known : tuple of str
         The table's columns.
+    hint : str
+        A likely fix, appended to the message.
     """
 
-    def __init__(self, column: str, table: str, known: tuple[str, ...] = ()) -> None:
+    def __init__(self, column: str, table: str, known: tuple[str, ...] = (), hint: str = "") -> None:
         super().__init__(column, table, known)
+        self.hint = hint
         self.column = column
         self.table = table
         self.nearest = nearest_name(column, known)
 
     def __str__(self) -> str:
         hint = f"; did you mean {self.nearest!r}?" if self.nearest else ""
+        if self.hint:
+            hint = f"{hint} Otherwise, {self.hint}" if hint else f"; {self.hint}"
         return f"table {self.table!r} has no column {self.column!r}{hint}"
 
 
 class TypeMismatchError(StatementError):
-    """An operator, function or value does not fit the types it is used with."""
+    """A value, operator or function is used with an incompatible type."""
 
 
 class PredicateError(StatementError):
-    """A predicate is malformed.
+    """An expression, clause or parameter list is malformed.
 
     Parameters
     ----------
     message : str
-        What is wrong and how to mend it.
+        The problem and its fix.
     text : str
-        The predicate's text, or a rendering of the tree.
+        The SQL string, or a rendering of the expression.
     position : int or None
-        Offset in `text`, in characters, where the fault was noticed.
+        The character offset in `text` at which the error was detected.
     """
 
     def __init__(self, message: str, text: str = "", position: int | None = None) -> None:
@@ -159,26 +138,29 @@ class PredicateError(StatementError):
 
 
 class KeyUpdateError(StatementError):
-    """An assignment names a column of the partition or primary key."""
+    """An update assigns a column of the partition key or primary key."""
 
 
 class OperationError(CrescandoError):
-    """A statement was sent and did not simply succeed; `applied` says what it did."""
+    """A submitted operation failed, or its outcome is not fully known.
+
+    ``applied`` reports whether it took effect: ``"yes"``, ``"no"``, ``"partial"`` or ``"unknown"``.
+    """
 
     applied: Applied = "unknown"
 
 
 class DeadlineError(OperationError):
-    """The caller's wait ended first; the operation goes on and may yet take effect."""
+    """A wait timed out. The operation may still take effect; ``applied`` is ``"unknown"``."""
 
 
 class RefusedError(OperationError):
-    """The operation was refused alike everywhere and changed nothing.
+    """The cluster rejected the operation, and nothing changed.
 
     Parameters
     ----------
     reason : str
-        What refused it and what to do about it.
+        The cause and its fix.
     """
 
     applied: Applied = "no"
@@ -189,21 +171,19 @@ class RefusedError(OperationError):
 
 
 class LostError(OperationError):
-    """Every owner of some touched range failed before confirming the operation."""
+    """All replicas of a key range failed before confirming the operation. Its outcome is unknown."""
 
 
 class CountUnknownError(OperationError):
-    """A write is durable at its position, and nobody can tell any more what its count was.
+    """A write is durable, but its row counts are no longer available.
 
-    It is in the order, every owner that was correct then has it, and none will
-    execute it again. How many rows it affected was known to owners that are
-    gone, or that do not keep it any more; some or all rows may have been
-    rejected, as `RowsRejectedError` would have told.
+    The replicas that knew the counts have failed or discarded them. The write is executed exactly once,
+    so do not retry it. Some or all of its rows may have been rejected.
 
     Parameters
     ----------
     reason : str
-        How that was noticed.
+        Why the counts are unavailable.
     """
 
     applied: Applied = "yes"
@@ -213,18 +193,18 @@ class CountUnknownError(OperationError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"the write is durable; how many rows it affected is not known any more: {self.reason}"
+        return f"the write is durable, but its row count is no longer available: {self.reason}"
 
 
 class ReturnedLostError(OperationError):
-    """A write is durable, and what it was to return is too much to be kept until its client has it.
+    """A write is durable, but its ``returning`` rows exceeded the limit and were discarded.
 
     Parameters
     ----------
     affected : int
-        How many rows were written.
+        The number of rows written.
     limit : int
-        How many rows are kept of one part of the ring.
+        The maximum number of returned rows per key range.
     """
 
     applied: Applied = "yes"
@@ -236,18 +216,21 @@ class ReturnedLostError(OperationError):
 
     def __str__(self) -> str:
         return (
-            f"the write is durable and affected {self.affected} rows; it returns none, since of one part of "
-            f"the ring at most {self.limit} are kept: write in smaller parts, or read the rows instead"
+            f"the write is durable and affected {counted(self.affected, 'row')}, but its returned rows "
+            f"exceed the limit of {self.limit} per key range and were discarded; "
+            "write in smaller parts, or read the rows instead"
         )
 
 
 class RowsRejectedError(OperationError):
-    """Some rows kept their values because an assignment or constraint failed on them.
+    """An assignment or constraint failed on some rows. Those are unchanged; the rest were written.
 
     Parameters
     ----------
-    affected, rejected : int
-        How many rows were written, and how many kept their values.
+    affected : int
+        The number of rows written.
+    rejected : int
+        The number of rows rejected.
     key : tuple
         The smallest rejected key.
     cause : str
@@ -272,30 +255,30 @@ class RowsRejectedError(OperationError):
 
 
 class ReadCancelledError(OperationError):
-    """The caller called the read off, or the only call that waited for it has ended."""
+    """The read was cancelled, explicitly or because the only call waiting for it ended."""
 
     applied: Applied = "no"
 
 
 class ReadFailedError(OperationError):
-    """A read met an erroneous value; it fails as a whole, alone."""
+    """An expression failed on a row. The whole read fails; other operations are unaffected."""
 
     applied: Applied = "no"
 
 
 class ReadLostError(OperationError):
-    """A read lost its owner and cannot be sent again at a later position; retry the read."""
+    """The replica serving a read failed, and the read cannot move to a later position. Retry it."""
 
     applied: Applied = "no"
 
 
 class SnapshotExpiredError(OperationError):
-    """A pinned snapshot is over: its lease has ended, it was closed, or its memory was needed.
+    """A pinned snapshot has expired, was closed, or was evicted to free memory.
 
     Parameters
     ----------
     reason : str
-        What ended it, as far as that is known.
+        The cause, if known.
     """
 
     applied: Applied = "no"
@@ -306,21 +289,21 @@ class SnapshotExpiredError(OperationError):
 
     def __str__(self) -> str:
         return (
-            f"the pinned snapshot is over: {self.reason}; "
-            "pin a new one, with a longer lease or renewed in time, and read all of its parts anew"
+            f"the pinned snapshot has expired: {self.reason}; "
+            "pin a new one, use a longer lease or renew it in time, and read all parts again"
         )
 
 
 class NoQuorumError(OperationError):
-    """No majority of routers answers, so nothing can be ordered.
+    """No majority of the routers is reachable, so no operation can be ordered.
 
     Parameters
     ----------
     reason : str
-        How that was noticed.
+        How the loss of quorum was detected.
     applied : str
-        ``no`` for what was not sent, and for reads; ``unknown`` for a write that
-        was, since a majority that comes back may yet order it.
+        ``"no"`` for reads and unsent writes. ``"unknown"`` for a write already sent, which may take
+        effect when the quorum returns.
     """
 
     def __init__(self, reason: str, applied: Applied = "unknown") -> None:
@@ -330,25 +313,26 @@ class NoQuorumError(OperationError):
 
     def __str__(self) -> str:
         return (
-            f"{self.reason}, so nothing can be ordered; bring a majority of the routers back "
-            "(status() names those that are down), and the store goes on by itself"
+            f"{self.reason}, so no operation can be ordered; "
+            "restore a majority of the routers (status() lists those that are down) and the store resumes "
+            "automatically"
         )
 
 
 LOAD_GONE = "the load is not open: its lease was over, it was aborted, its commit began, or a later load did"
-"""Why a step of a load is refused."""
+"""Refusal of a step of a load that has ended. Clients match it, so it is part of the wire protocol."""
 
 LOAD_PARTLY = "not everybody who holds a part of it has said that he has all of the load"
-"""Why the end of a load is refused as long as somebody may lack something."""
+"""Refusal of a commit until all replicas confirm their rows. Also part of the wire protocol."""
 
 
 class LoadGoneError(OperationError):
-    """The load has ended before this step of it; nothing of it is shown, nor ever will be.
+    """The load was aborted, expired or was superseded. None of its rows will be published.
 
     Parameters
     ----------
     reason : str
-        How that was noticed.
+        How this was detected.
     """
 
     applied: Applied = "no"
@@ -358,11 +342,11 @@ class LoadGoneError(OperationError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"{self.reason}; begin the load again, with a longer lease_s if it was over"
+        return f"{self.reason}; begin the load again, with a longer lease_s if the lease expired"
 
 
 class LoadLostError(OperationError):
-    """Everybody who held some rows of a load has failed before its commit; nothing of it is shown.
+    """All replicas of some staged rows failed before the commit. Nothing was published.
 
     Parameters
     ----------
@@ -377,21 +361,22 @@ class LoadLostError(OperationError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"{self.reason}; nothing of the load is shown: load it again"
+        return f"{self.reason}; no rows were published: run the load again"
 
 
 class LoadConflictError(OperationError):
-    """Rows of a load by the rule ``fail`` have keys that exist, or that another row of it has.
+    """A load with the rule ``"fail"`` contains existing or repeated keys.
 
-    Nothing of the load is shown, and it has ended.
+    The load has ended and nothing was published.
 
     Parameters
     ----------
     table : str
+        The target table.
     n_conflicts : int
-        Rows that could not be inserted.
+        The number of rows that could not be inserted.
     keys : tuple of tuple
-        The smallest of their keys, ascending; none if it was sealed before, and that was told then.
+        The smallest conflicting keys, ascending. Empty if an earlier commit attempt reported them.
     """
 
     applied: Applied = "no"
@@ -403,21 +388,22 @@ class LoadConflictError(OperationError):
         self.keys = keys
 
     def __str__(self) -> str:
-        shown = ", ".join(map(repr, self.keys[:5])) or "told when it was sealed first"
+        shown = ", ".join(map(repr, self.keys[:5])) or "reported by the first commit attempt"
         rows = "row has a key" if self.n_conflicts == 1 else "rows have keys"
         return (
-            f"{self.n_conflicts} {rows} that table {self.table!r} or the load itself has already, "
-            f"the smallest: {shown}; nothing was loaded: remove them, or load by the rule 'keep' or 'replace'"
+            f"{self.n_conflicts} {rows} already present in table {self.table!r} or repeated in the load "
+            f"(smallest: {shown}); nothing was loaded: remove the duplicates, or use the rule 'keep' or "
+            "'replace'"
         )
 
 
 class MoveDroppedError(OperationError):
-    """A change of the keyspace was dropped: the layout before it stands, and no row was lost.
+    """A layout change was abandoned. The previous layout remains in effect and no row was lost.
 
     Parameters
     ----------
     reason : str
-        Who or what dropped it.
+        Why it was abandoned.
     """
 
     applied: Applied = "no"
@@ -427,26 +413,26 @@ class MoveDroppedError(OperationError):
         self.reason = reason
 
     def __str__(self) -> str:
-        return f"the change was dropped, and the layout before it stands: {self.reason}"
+        return f"the change was dropped, and the previous layout remains in effect: {self.reason}"
 
 
 class ConfigError(CrescandoError):
-    """A routing plug-in broke its contract."""
+    """A routing plug-in violated its contract."""
 
 
 class TransportError(CrescandoError):
-    """Something about a channel went wrong."""
+    """The base class of connection, credential and protocol errors."""
 
 
 class CredentialsError(TransportError):
-    """A key, a certificate or a list of certificates cannot be used.
+    """A key, certificate or certificate list cannot be used.
 
     Parameters
     ----------
     file : str
-        Where it is kept.
+        The file's path.
     fault : str
-        What is wrong, and what mends it.
+        The problem and its fix.
     """
 
     def __init__(self, file: str, fault: str) -> None:
@@ -459,16 +445,16 @@ class CredentialsError(TransportError):
 
 
 class SessionRefusedError(TransportError):
-    """There is no session with a peer.
+    """A connection to a peer could not be established.
 
     Parameters
     ----------
     peer : str
-        With whom one was asked for.
+        The peer's name or address.
     reason : str
-        Why there is none, and what mends it.
+        The cause and its fix.
     is_permanent : bool
-        Whether trying again is of no use until somebody changes a file or a setting.
+        Whether retries will fail until a file or setting is changed.
     """
 
     def __init__(self, peer: str, reason: str, is_permanent: bool) -> None:
@@ -478,16 +464,16 @@ class SessionRefusedError(TransportError):
         self.is_permanent = is_permanent
 
     def __str__(self) -> str:
-        return f"no session with {self.peer}: {self.reason}"
+        return f"cannot connect to {self.peer}: {self.reason}"
 
 
 class LocalProtocolError(TransportError):
-    """We tried to send something the protocol forbids."""
+    """This process tried to send a message that violates the protocol."""
 
 
 class RemoteProtocolError(TransportError):
-    """The peer sent something the protocol forbids."""
+    """The peer sent a message that violates the protocol."""
 
 
 class InvariantError(CrescandoError):
-    """A bug in crescando; the node that meets it stops and never carries on."""
+    """An internal invariant was violated. This is a bug in crescando; the affected node stops."""

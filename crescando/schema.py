@@ -1,9 +1,7 @@
-"""Tables as values: types, columns, keys and partition functions.
+"""Table schemas: types, columns, keys and partitioning.
 
-Rules of the file: schemas are immutable values that travel inside the routing
-configuration (the catalog), so every class here encodes canonically and none
-of them touches data. What a partition function *does* lives in
-`crescando.engine.statement.partition`.
+Schemas are immutable and encode canonically, because they are replicated in the catalog. The partition
+functions are implemented in ``crescando.engine.statement.partition``.
 """
 
 from __future__ import annotations
@@ -16,24 +14,23 @@ import msgspec
 from crescando.errors import SpecError, UnknownColumnError
 
 COLUMNS_MAX = 4_096
-"""Columns of a table: as many outputs as a statement may have."""
+"""The maximum number of columns in a table, equal to that of outputs in a statement."""
 
 PARTITION_VERSION = 1
-"""Of the partition functions that there are."""
+"""The supported version of the partition functions."""
 
 DIGITS_MAX = 18
-"""The most digits of a decimal: every one of them, with its sign, fits int64."""
+"""The maximum precision of a decimal, chosen so that every value fits int64."""
 
 _COLUMN_NAME = re.compile(r"[^\x00\ud800-\udfff]+")
 """Arrow's C interface ends a name at NUL, and a lone surrogate has no UTF-8 form."""
 
 
 class DataType(Enum):
-    """A column type. The value is its name in text and on the wire.
+    """A column type. Its value is the name used in SQL and on the wire.
 
-    The decimals are a family with one member per precision and scale, named
-    ``decimal(9,2)`` and made by `decimal`. They are members like any other
-    (one object each, found by name), but iteration leaves them out.
+    There is one decimal type per precision and scale. Obtain it with `decimal` or by name, as in
+    ``DataType("decimal(9,2)")``. Iterating over the enumeration omits the decimal types.
     """
 
     BOOL = "bool"
@@ -57,7 +54,7 @@ class DataType(Enum):
 
     @property
     def is_integer(self) -> bool:
-        """Whether values are whole numbers (dates and timestamps are not numbers)."""
+        """Whether this is an integer type. Dates and timestamps are not."""
         return self in _INTEGERS
 
     @property
@@ -67,7 +64,7 @@ class DataType(Enum):
 
     @property
     def is_textual(self) -> bool:
-        """Whether values are strings or bytes, which are kept as codes of a pool."""
+        """Whether this is the string or bytes type; both are dictionary-encoded."""
         return self in (DataType.STRING, DataType.BYTES)
 
     @property
@@ -77,7 +74,7 @@ class DataType(Enum):
 
     @property
     def is_decimal(self) -> bool:
-        """Whether values are whole numbers of units of ``10**-scale``."""
+        """Whether this is a decimal type, stored as integer multiples of ``10**-scale``."""
         return self in _DIGITS
 
     @property
@@ -92,17 +89,17 @@ class DataType(Enum):
 
     @property
     def precision(self) -> int:
-        """How many digits a decimal has; 0 for other types."""
+        """The total number of digits of a decimal; 0 for other types."""
         return _DIGITS.get(self, (0, 0))[0]
 
     @property
     def scale(self) -> int:
-        """How many of a decimal's digits stand after the point; 0 for other types."""
+        """The number of fractional digits of a decimal; 0 for other types."""
         return _DIGITS.get(self, (0, 0))[1]
 
     @classmethod
     def decimal(cls, precision: int, scale: int = 0) -> DataType:
-        """Give the type of exact numbers of so many digits, `scale` of them after the point.
+        """Return the decimal type with `precision` digits, of which `scale` are fractional.
 
         Raises
         ------
@@ -112,8 +109,8 @@ class DataType(Enum):
         found = _DECIMALS.get((precision, scale))
         if found is None:
             raise SpecError(
-                f"decimal({precision},{scale}) does not exist: it has 1 to {DIGITS_MAX} digits, "
-                "of which 0 to all stand after the point"
+                f"decimal({precision},{scale}) is not a valid type: the precision must be 1 to {DIGITS_MAX} "
+                "digits, and the scale 0 to the precision"
             )
         return found
 
@@ -133,14 +130,22 @@ _DECIMALS = {(p, s): _make_decimal(p, s) for p in range(1, DIGITS_MAX + 1) for s
 _DIGITS = {kind: digits for digits, kind in _DECIMALS.items()}
 
 DECIMALS: tuple[DataType, ...] = tuple(_DIGITS)
-"""Every decimal type there is."""
+"""All decimal types."""
 
 
 class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
-    """One column of a table.
+    """The definition of one column.
 
-    `id` is given by the catalog, is never used again in the same table, and is
-    what statement shapes refer to.
+    Parameters
+    ----------
+    name : str
+        Any non-empty Unicode string without NUL.
+    type : DataType
+        The column type.
+    nullable : bool
+        Whether NULL is allowed. Must be False for key columns.
+    id : int
+        Assigned by the catalog and never reused within a table. Bound statements refer to it.
     """
 
     name: str
@@ -150,18 +155,18 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
 
 
 class HashPartition(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
-    """Spread keys by a salted 64-bit mix over their canonical bytes."""
+    """Distribute rows by a salted 64-bit hash of the partition key. This is the default."""
 
     salt: int = 0
     version: int = 1
 
 
 class RangePartition(msgspec.Struct, frozen=True, array_like=True, tag="range"):
-    """Spread keys linearly between two declared bounds, clamped outside them.
+    """Distribute rows linearly by partition key between `low` and `high`.
 
-    Bounds are in the column's physical unit: integers and floats as they are,
-    dates in days, timestamps in microseconds, strings as text. Bounds of a decimal
-    key are plain numbers, not units of its scale.
+    Keys outside the bounds are placed at the nearest bound. Bounds are plain numbers for numeric keys
+    (including decimals), days since 1970-01-01 for dates, microseconds since then for timestamps, and
+    strings for string keys. Boolean and bytes keys are not supported.
     """
 
     low: int | float | str
@@ -173,20 +178,25 @@ Partition = HashPartition | RangePartition
 
 
 class TableSchema(msgspec.Struct, frozen=True, array_like=True):
-    """A table: its columns, its keys and how keys are spread over the ring.
+    """A table's columns, keys and partitioning.
 
     Parameters
     ----------
     name : str
+        The table name, which must be a Python identifier.
     columns : tuple of ColumnDef
+        Between 1 and 4,096 columns.
     partition_key : str
-        A NOT NULL column that decides a row's ring position.
+        The NOT NULL column that determines where a row is stored.
     primary_key : tuple of str
-        Unique key, or empty for a table whose rows have only a hidden key. If
-        not empty it contains the partition key and its columns are NOT NULL.
+        NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
+        hidden key.
     partition : HashPartition or RangePartition
-    id, version : int
-        Given by the catalog; -1 and 0 before that.
+        How partition keys map to ring positions.
+    id : int
+        Assigned by the catalog; -1 until then.
+    version : int
+        Assigned by the catalog; 0 until then.
     """
 
     name: str
@@ -199,16 +209,16 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def column_names(self) -> tuple[str, ...]:
-        """The columns' names, in order."""
+        """The column names, in order."""
         return tuple(column.name for column in self.columns)
 
     def column(self, name: str) -> ColumnDef:
-        """Give a column by name.
+        """Return the column called `name`.
 
         Raises
         ------
         UnknownColumnError
-            With the nearest name, if there is none.
+            If the table has no such column.
         """
         for column in self.columns:
             if column.name == name:
@@ -216,7 +226,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         raise UnknownColumnError(name, self.name, self.column_names)
 
     def column_by_id(self, column_id: int) -> ColumnDef | None:
-        """Give a column by its catalog id, or None if it does not exist (any more)."""
+        """Return the column with this catalog id, or None."""
         for column in self.columns:
             if column.id == column_id:
                 return column
@@ -224,11 +234,11 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def key_columns(self) -> frozenset[str]:
-        """Columns that no UPDATE may assign."""
+        """The partition key and primary key columns, which cannot be updated."""
         return frozenset({self.partition_key, *self.primary_key})
 
     def with_ids(self, table_id: int) -> TableSchema:
-        """Give the schema as the catalog keeps it: ids set, version 1."""
+        """Return the schema as the catalog stores it, with ids assigned and version 1."""
         columns = tuple(
             ColumnDef(column.name, column.type, column.nullable, index)
             for index, column in enumerate(self.columns)
@@ -236,19 +246,23 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, columns=columns, id=table_id, version=1)
 
     def validate(self) -> None:
-        """Check what a schema alone can tell.
+        """Check that the schema is consistent, without contacting a store.
 
         Raises
         ------
         SpecError
-            Naming the first fault and its mend.
+            For the first problem found.
+        UnknownColumnError
+            If a key names a column that does not exist.
         """
         if not self.name.isidentifier():
             raise SpecError(f"table name {self.name!r} is not an identifier")
         if not self.columns:
             raise SpecError(f"table {self.name!r} has no columns")
         if len(self.columns) > COLUMNS_MAX:
-            raise SpecError(f"table {self.name!r} has {len(self.columns)} columns; at most {COLUMNS_MAX}")
+            raise SpecError(
+                f"table {self.name!r} has {len(self.columns)} columns; at most {COLUMNS_MAX} are allowed"
+            )
         known: set[str] = set()
         for name in self.column_names:
             if not isinstance(name, str) or not _COLUMN_NAME.fullmatch(name):
@@ -267,10 +281,10 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
         if self.primary_key and self.partition_key not in self.primary_key:
             raise SpecError(
                 f"the primary key {self.primary_key!r} must contain the partition key "
-                f"{self.partition_key!r}, so that equal keys meet on one process"
+                f"{self.partition_key!r}, so that equal keys are stored in the same partition"
             )
         if self.partition.version != PARTITION_VERSION:
-            raise SpecError(f"partition function version {self.partition.version} is not known")
+            raise SpecError(f"partition function version {self.partition.version} is not supported")
         if isinstance(self.partition, RangePartition):
             self._validate_range(self.partition)
 

@@ -1,6 +1,6 @@
-"""Words shared by every layer: processes, positions, ring ranges, verdicts.
+"""Value types shared by all layers: process ids, log positions, key ranges and verdicts.
 
-Nothing here behaves; nothing here imports another module of the package.
+This module imports nothing else from the package.
 """
 
 from __future__ import annotations
@@ -11,16 +11,16 @@ from typing import Annotated, NamedTuple, NewType
 import msgspec
 
 Number = Annotated[int, msgspec.Meta(ge=-(1 << 63) + 1, le=(1 << 63) - 1)]
-"""A number from outside that goes into a column of 64 bits, or is negated before."""
+"""An untrusted integer that must fit int64 even when negated."""
 
 Position = NewType("Position", int)
-"""A place in the one global order: ``instance << 20 | index`` (RB13 §5.4, "timestamp")."""
+"""A position in the totally ordered log: ``instance << 20 | index``."""
 
 INDEX_BITS = 20
 """Low bits of a position that number the messages of one instance."""
 
 MESSAGES_PER_INSTANCE_MAX = 1 << INDEX_BITS
-"""More messages than this do not fit one instance, since positions would collide."""
+"""The maximum number of messages per consensus instance; beyond it, positions would collide."""
 
 NO_POSITION = Position(-1)
 """Below every position; what a process has delivered before its first message."""
@@ -30,10 +30,9 @@ RING_MAX = (1 << 64) - 1
 
 
 class ProcessId(NamedTuple):
-    """The identity of one life of a process.
+    """The identity of one incarnation of a process.
 
-    A restarted process is a new incarnation and never the old member again:
-    a diskless acceptor must not forget a promise.
+    A restarted process is a new member, because a diskless acceptor has forgotten its promises.
     """
 
     role: str
@@ -45,14 +44,14 @@ class ProcessId(NamedTuple):
 
 
 AT_COMMIT = -2
-"""The epoch of a load whose commit says of which job and epoch it is; it is no repeat before that."""
+"""The epoch of a load whose job and epoch are supplied at commit; only then is a repeat detected."""
 
 NAMELESS = "~"
-"""How names of jobs begin that nobody gave: nobody can come again with one."""
+"""The prefix of generated job names, which are never reused."""
 
 
 class LoadId(NamedTuple):
-    """Which atomic load: the process and number of the message that began it; unique for ever."""
+    """The unique identifier of a load: the sender and number of the message that began it."""
 
     sender: ProcessId
     number: int
@@ -76,7 +75,7 @@ Scope = tuple[KeyRange, ...]
 
 
 class MessageKind(IntEnum):
-    """What a routed message is, as the routing header carries it."""
+    """The kind of a routed message, as recorded in its header."""
 
     READ = 1
     WRITE = 2
@@ -84,24 +83,24 @@ class MessageKind(IntEnum):
 
 
 class Verdict(Enum):
-    """What became of a message that did not simply become stable.
+    """The outcome of a message that did not become stable.
 
-    Void and refused mean *applied no*; lost means *unknown*.
+    A void or refused message was not applied. The outcome of a lost one is unknown.
     """
 
     VOID = "void"
     """The sender was not a member at the message's position."""
     REFUSED = "refused"
-    """The plug-in, catalog or layout refused it, alike at every router."""
+    """The plug-in, catalog or layout rejected it; all routers decide identically."""
     LOST = "lost"
     """Some scope was confirmed by no process before all of its owners were suspected."""
 
 
 def position(instance: int, index: int) -> Position:
-    """Give the position of the `index`-th message of an instance."""
+    """Return the log position of message `index` of a consensus instance."""
     return Position(instance << INDEX_BITS | index)
 
 
 def instance_of(at: int) -> int:
-    """Give the instance a position lies in."""
+    """Return the consensus instance that contains a log position."""
     return at >> INDEX_BITS

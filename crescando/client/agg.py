@@ -1,9 +1,8 @@
-"""Aggregates of a read: ``table.aggregate(n=agg.count(), late=agg.avg("dep_delay"))``.
+"""Aggregate functions: ``table.aggregate(n=agg.count(), late=agg.avg("dep_delay"))``.
 
-Every function takes a column name, an SQL expression or an `Expr`.
-NULL is left out; over no rows, counts
-are 0 and everything else is NULL. Integer sums are exact and fail beyond int64;
-sums and averages of floats are rounded once.
+Each takes a column name, an SQL expression or an `Expr`, and ignores NULLs. Over zero rows, counts are 0
+and all other aggregates are NULL. Integer sums are exact and fail if they overflow int64; sums and
+averages of floats are rounded only once.
 """
 
 from __future__ import annotations
@@ -14,32 +13,32 @@ from crescando.client.expressions.expression import ColumnName
 
 
 def count(value: ExpressionLike | None = None) -> AggregateCall:
-    """Count the rows, or the values that are not NULL."""
+    """Count all rows, or the rows in which `value` is not NULL."""
     return AggregateCall("count", None) if value is None else _call("count", value)
 
 
 def count_distinct(value: ExpressionLike) -> AggregateCall:
-    """Count the different values that are not NULL."""
+    """Count the distinct non-NULL values."""
     return _call("count_distinct", value)
 
 
 def sum(value: ExpressionLike) -> AggregateCall:
-    """Add the values up."""
+    """Return the sum of the values."""
     return _call("sum", value)
 
 
 def min(value: ExpressionLike) -> AggregateCall:
-    """Give the least value."""
+    """Return the smallest value."""
     return _call("min", value)
 
 
 def max(value: ExpressionLike) -> AggregateCall:
-    """Give the greatest value."""
+    """Return the largest value."""
     return _call("max", value)
 
 
 def avg(value: ExpressionLike) -> AggregateCall:
-    """Give the arithmetic mean, a float."""
+    """Return the arithmetic mean as a float."""
     return _call("avg", value)
 
 

@@ -1,10 +1,4 @@
-"""Prepared statements: bound once, submitted thousands of times.
-
-Rules of the file: preparing checks everything that does not depend on values;
-`many` submits one operation per set of values, together. Each operation
-stands alone: it has its own place in the order, its own handle, and other
-sessions' operations may come between.
-"""
+"""Prepared statements, which are validated once and submitted many times."""
 
 from __future__ import annotations
 
@@ -90,18 +84,18 @@ class _Binding(msgspec.Struct, gc=False, eq=False):
         # The write's handle already holds the names of the returned columns.
         if template.returning != old.statement.template.returning:
             raise StatementError(
-                f"table {name!r} was recreated with other columns to return; nothing was written, retry"
+                f"table {name!r} was recreated with different returning columns; nothing was written, retry"
             )
         self.finish = new.statement.finish
         return new.prepare(template).request(self.params)
 
 
 class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False):
-    """One operation with its values, ready for `Session.submit_many`."""
+    """A prepared statement with its values, for `Session.submit_many` or a transaction."""
 
     request: Request
     handle: Callable[[Flight], H]
-    """Makes the handle of the operation on its way."""
+    """Creates the handle once the operation is submitted."""
     statement: PreparedStatement[H]
     params: Params
     origin: _Origin
@@ -137,14 +131,11 @@ class _Current(msgspec.Struct, Generic[H], frozen=True):
 
 
 class PreparedStatement(Generic[H]):
-    """A statement whose values come later; made by ``Table.prepare_*``.
+    """A reusable statement, returned by the ``prepare_*`` methods of `Table`.
 
-    Parameters
-    ----------
-    desk : Desk
-    table : str
-    build : callable
-        Returns the statement for a schema of the table.
+    Call it with parameter values to submit one operation, or use `many` for a batch. Both return handles,
+    for reads as well as writes. Everything that does not depend on the values is validated when the
+    statement is prepared, and again if the table's schema changes.
     """
 
     def __init__(self, desk: Desk, table: str, build: Build) -> None:
@@ -158,33 +149,35 @@ class PreparedStatement(Generic[H]):
             raise
 
     def __call__(self, params: Params = ()) -> H:
-        """Submit one operation and give its handle."""
+        """Submit one operation with these parameter values and return its handle."""
         now = self._current()
         return now.handle(self._desk.send_one(now.prepared.request(params), _Binding(now.origin, params)))
 
     def many(self, params_list: Sequence[Params]) -> list[H]:
-        """Submit one operation per set of values, in this order, as one batch.
+        """Submit one operation per set of values, in order, as a batch.
 
-        More than 2,048 are several batches, one behind the other: what other threads
-        submit meanwhile comes between them, and waits for one of them only. A thread that is
-        some 16,000 ahead of the store's loop waits for it; an event loop never does.
+        The batch is not atomic: each operation has its own log position, and operations of other sessions
+        may run in between. Inputs above 2,048 operations are split so that other threads can interleave.
+        A thread blocks once it is about 16,000 operations ahead of the store (backpressure); an event
+        loop never does.
 
         Parameters
         ----------
         params_list : sequence
-            Tuples for ``?``, mappings for ``:name``; or a NumPy array with one row per operation.
+            Tuples for ``?``, mappings for ``:name``, or a NumPy array with one row per operation.
 
         Returns
         -------
-        list of ReadHandle or WriteHandle, in the same order
+        list of ReadHandle or WriteHandle
+            One handle per operation, in the same order.
 
         Raises
         ------
         StatementError
-            If a set of values does not fit; then nothing was sent.
+            If any set of values is invalid. Nothing is sent.
         ClosedError
-            If the session is closed. Where that happens while many are submitted, those that were
-            not have handles that raise it.
+            If the session is closed. If it closes during the call, the handles of the unsent operations
+            raise this error instead.
         """
         params_list = _rows(params_list)
         if not params_list:
@@ -198,23 +191,23 @@ class PreparedStatement(Generic[H]):
         return handles
 
     def bind(self, params: Params = ()) -> BoundOperation[H]:
-        """Give one operation for `Session.submit_many`, which mixes statements in one batch."""
+        """Bind values without submitting, for `Session.submit_many` or a transaction."""
         now = self._current()
         return BoundOperation(now.prepared.request(params), now.handle, self, params, now.origin)
 
     def explain(self, params: Params = (), *, timeout_s: float | None = None) -> tuple[Explanation, ...]:
-        """Ask every storage process how it would execute one operation, which is not executed.
+        """Return each storage process's plan for one operation, without executing it.
 
         Returns
         -------
         tuple of Explanation
-            One per process that can be reached; ``str`` of one is meant to be read.
+            One per reachable process. Print one for a readable plan.
         """
         request = self._current().prepared.request(params)
         self._desk.check_usable()
         future = self._desk.backend.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
-            self._desk, future, lambda told: told, f"an explanation about table {self._table!r}"
+            self._desk, future, lambda told: told, f"explain() on table {self._table!r}"
         )
         return handle.result(timeout_s)
 
@@ -235,7 +228,7 @@ class PreparedStatement(Generic[H]):
         return _Current(catalog, origin, origin.prepare(origin.statement.template), origin.handle_maker())
 
     def again(self, params: Params, catalog: Catalog) -> Request:
-        """Give the request for one set of values against a newer catalog."""
+        """Rebuild the request for one set of values after a catalog change."""
         return _Binding(self._now.origin, params)(catalog)
 
     def __repr__(self) -> str:

@@ -1,9 +1,8 @@
-"""Sessions and stores: what applications open, use and close.
+"""Sessions and stores, the objects that an application opens and closes.
 
-Rules of the file: a session is one ordered stream of operations over one
-`Backend`; it may be used by many threads. A store has a default session, makes
-further ones, and ends everything that the composition root started; all of it
-is handed in, so that nothing here knows what a cluster is made of.
+A session is one ordered stream of operations over one backend. A store is a default session that also
+opens other sessions and owns the resources started for it. Those are injected, so this module does not
+depend on how a cluster is built.
 """
 
 from __future__ import annotations
@@ -49,17 +48,18 @@ CLOSE_TIMEOUT_S = 10.0
 
 
 class Session:
-    """An ordered stream of operations: later ones come after earlier ones.
+    """An ordered stream of operations, opened with `Store.session`.
 
-    Reads see the session's own earlier writes. All methods may be called from
-    any thread.
+    Writes take effect in submission order, and reads see the session's earlier writes. All methods are
+    thread-safe. A session is a context manager for both ``with`` and ``async with``.
 
-    Parameters
+    Every ``timeout_s`` argument is in seconds and, unless stated otherwise, defaults to the session's
+    timeout. Methods ending in ``_nowait`` return a handle that can be awaited.
+
+    Attributes
     ----------
-    backend : Backend
     name : str
-    timeout_s : float
-        How long calls wait if they do not say.
+        The session's name.
     """
 
     def __init__(self, backend: Backend, name: str = "default", timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
@@ -68,12 +68,12 @@ class Session:
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
-        """Give a table by name.
+        """Return the table called `name`.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if the cluster has no such table.
+            If the table does not exist.
         """
         self._desk.check_usable()
         if name in self._desk.backend.catalog():
@@ -81,22 +81,22 @@ class Session:
         return self.table_nowait(name).result(timeout_s)
 
     def table_nowait(self, name: str) -> ControlHandle[Table]:
-        """Ask the cluster for a table; the awaitable twin of `table`."""
+        """Look up a table in the cluster's catalog and return a handle; see `table`."""
 
         def found(catalog: Catalog) -> Table:
             if name not in catalog:
                 raise UnknownTableError(name, tuple(catalog))
             return Table(self._desk, name)
 
-        return self._ask_catalog(found, f"the look-up of table {name!r}")
+        return self._ask_catalog(found, f"the lookup of table {name!r}")
 
     def tables(self, *, timeout_s: float | None = None) -> tuple[str, ...]:
-        """Give the names of all tables, sorted."""
+        """Return the names of all tables, sorted."""
         return self.tables_nowait().result(timeout_s)
 
     def tables_nowait(self) -> ControlHandle[tuple[str, ...]]:
-        """Ask the cluster for its tables; the awaitable twin of `tables`."""
-        return self._ask_catalog(lambda catalog: tuple(sorted(catalog)), "the list of tables")
+        """Like `tables`, but return a handle."""
+        return self._ask_catalog(lambda catalog: tuple(sorted(catalog)), "the request to list tables")
 
     def create_table(
         self,
@@ -108,24 +108,35 @@ class Session:
         partition: Partition | None = None,
         timeout_s: float | None = None,
     ) -> Table:
-        """Make a table, empty, and wait until every process has it.
+        """Create an empty table and wait until every process has it.
 
         Parameters
         ----------
         schema : TableSchema or str
-            The whole schema; or a name, and the rest from `like`.
-        like : object
-            A frame whose types the columns get; see `schema_from`. No rows are loaded or consumed.
-        partition_key, primary_key, partition
-            As for `schema_from`.
+            A complete schema, or a table name to use with `like`.
+        like : object, optional
+            A DataFrame or sample rows from which to infer the columns; see `schema_from`. No rows are
+            loaded or consumed.
+        partition_key : str, optional
+            The column that determines where a row is stored. Defaults to the first primary key column.
+        primary_key : str or sequence of str, optional
+            The columns that identify a row. Omit it for a table without a unique key.
+        partition : HashPartition or RangePartition, optional
+            The partition function. Defaults to hash partitioning.
         timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Table
+            The new table.
 
         Raises
         ------
         SpecError
-            If the schema is not valid.
+            If the schema is invalid.
         RefusedError
-            If the cluster refused it, for example because the table exists.
+            If the cluster rejects the request, for example because the table exists.
         """
         handle = self.create_table_nowait(
             schema, like=like, partition_key=partition_key, primary_key=primary_key, partition=partition
@@ -141,7 +152,7 @@ class Session:
         primary_key: str | Sequence[str] = (),
         partition: Partition | None = None,
     ) -> ControlHandle[Table]:
-        """Submit a `create_table` and give its handle."""
+        """Like `create_table`, but return a handle."""
         self._desk.check_usable()
         if isinstance(schema, str):
             if like is None:
@@ -150,7 +161,10 @@ class Session:
                 schema, like, partition_key=partition_key, primary_key=primary_key, partition=partition
             )
         elif like is not None or partition_key is not None or primary_key or partition is not None:
-            raise SpecError("a TableSchema says everything; like and the keys go with a name only")
+            raise SpecError(
+                "like, partition and the key arguments cannot be combined with a TableSchema; "
+                "omit them, or pass a table name"
+            )
         schema.validate()
         future = self._desk.backend.create_table(schema)
         return ControlHandle(
@@ -161,41 +175,46 @@ class Session:
         )
 
     def drop_table(self, name: str, *, timeout_s: float | None = None) -> None:
-        """Remove a table and its rows, and wait until every process has.
+        """Drop a table with all its rows, and wait until every process has done so.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if there is no such table.
+            If the table does not exist.
         """
         if name not in self._desk.backend.catalog():
             self.table(name, timeout_s=timeout_s)
         self.drop_table_nowait(name).result(timeout_s)
 
     def drop_table_nowait(self, name: str) -> ControlHandle[None]:
-        """Submit a `drop_table` and give its handle."""
+        """Like `drop_table`, but return a handle."""
         self._desk.check_usable()
         future = self._desk.backend.drop_table(name)
         return ControlHandle(self._desk, future, lambda _: None, f"the removal of table {name!r}")
 
     # Operations.
     def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
-        """Submit operations of prepared statements, on any tables, in order; see `PreparedStatement.many`.
+        """Submit operations of different prepared statements as a batch, in order.
+
+        The batch is not atomic; for that, use `transact`.
 
         Parameters
         ----------
         operations : sequence of BoundOperation
-            From ``prepared.bind(params)``.
+            Results of ``prepared.bind(params)``, on any tables.
 
         Returns
         -------
-        list of ReadHandle or WriteHandle, in the same order
+        list of ReadHandle or WriteHandle
+            One handle per operation, in the same order.
         """
         return submit_many(self._desk, operations)
 
     def transaction(self) -> Transaction:
-        """Begin a transaction: writes that take effect together, at one position of the order.
+        """Begin a `Transaction`: writes that take effect together, at one log position.
 
+        Examples
+        --------
         >>> import crescando
         >>> from crescando import col
         >>> with crescando.open() as store:
@@ -213,12 +232,12 @@ class Session:
         return Transaction(self._desk, self.table)
 
     def transact(self, operations: Sequence[BoundOperation[WriteHandle]]) -> TransactionHandle:
-        """Submit writes of prepared statements, on any tables, as one transaction.
+        """Submit prepared writes as one transaction and return its handle.
 
         Parameters
         ----------
         operations : sequence of BoundOperation
-            From ``prepared.bind(params)``.
+            Results of ``prepared.bind(params)``, on any tables.
         """
         with self.transaction() as transaction:
             transaction.extend(operations)
@@ -237,33 +256,40 @@ class Session:
         lease_s: float = 3600.0,
         timeout_s: float | None = None,
     ) -> Load:
-        """Begin an atomic load: rows that workers stage, shown all at once by one commit, or never.
+        """Begin an atomic bulk load: workers stage rows, and one commit publishes them all.
 
         Parameters
         ----------
         table : str
+            The target table.
         job : str
-            Names what is loaded, whoever does it: what a job has committed it cannot commit again. It
-            ends what drivers before this one have begun under the name, up to this epoch.
+            A name that makes retries idempotent: a job commits each epoch at most once. Open loads of the
+            same job, up to this epoch, are aborted.
         epoch : int, optional
-            Of a job that loads again and again, which time it is. Only the highest one that
-            was committed is remembered, and those below it count as committed. `AT_COMMIT` if only
-            who commits it will know that; see `resume_load`.
+            The run number of a recurring job. All epochs up to the highest committed one count as
+            committed. Pass ``crescando.types.AT_COMMIT`` to supply it later through `resume_load`.
         write : str
-            ``"insert"``, ``"upsert"``, ``"update"`` or ``"delete"`` by key, or ``"overwrite"``.
+            ``"insert"``; ``"upsert"``, ``"update"`` or ``"delete"`` by primary key; or ``"overwrite"`` to
+            replace the table's contents.
         rule : str
-            Of an insert, what becomes of a row whose key exists: ``"fail"``, nothing is shown;
-            ``"keep"``, the old one stays; ``"replace"``, the new one takes its place.
+            How an insert handles an existing key: ``"fail"`` aborts the load, ``"keep"`` keeps the old
+            row, and ``"replace"`` stores the new one.
         columns : sequence of str, optional
-            What every row gives; all columns if not given, or the key of a delete.
+            The columns that every row supplies. Defaults to all columns, or to the key for a delete.
         lease_s : float
-            After how long in which no worker stages anything the load ends by itself; see `Load.renew`.
+            The load is aborted after this many seconds without staging activity; see `Load.renew`.
         timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Load
+            The open load. Pass its ticket to `stage`.
 
         Raises
         ------
-        UnknownTableError, UnknownColumnError, StatementError
-            If there can be no such load; nothing was sent.
+        StatementError
+            If the table, a column or another argument is invalid. No load is begun.
         """
         # Sessions keep what they have heard of tables, and this one may have been made anew since.
         self.table_nowait(table).result(timeout_s)
@@ -282,7 +308,7 @@ class Session:
         columns: Sequence[str] | None = None,
         lease_s: float = 3600.0,
     ) -> ControlHandle[Load]:
-        """Order the beginning of a load and give its handle; as `begin_load`."""
+        """Like `begin_load`, but return a handle."""
         schema = self.table(table).schema
         begin, names = begin_of(
             schema, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
@@ -297,47 +323,54 @@ class Session:
             return Load(self._desk, ticket, schema)
 
         future = self._desk.backend.begin_load(begin)
-        return ControlHandle(self._desk, future, begun, f"the beginning of a load into table {table!r}")
+        return ControlHandle(self._desk, future, begun, f"the request to begin a load into table {table!r}")
 
     def resume_load(self, ticket: LoadTicket, *, job: str | None = None, epoch: int | None = None) -> Load:
-        """Drive a load that was begun elsewhere: in another session, process or host.
+        """Return a `Load` begun in another session or process, in order to commit or abort it.
 
         Parameters
         ----------
         ticket : LoadTicket
-            Of the driver that began it.
-        job, epoch
-            Whose it is, if it was begun with the epoch `AT_COMMIT`.
+            The load's ticket.
+        job : str, optional
+            The job name, if the load was begun with the epoch ``AT_COMMIT``.
+        epoch : int, optional
+            The epoch, in the same case.
 
         Raises
         ------
         StatementError
-            If that is no ticket, or one of a load whose job and epoch are known.
+            If the ticket is invalid, or a job or epoch is passed for a load that already has them.
         """
         self._desk.check_usable()
         whole = named(ticket, job, epoch)
         return Load(self._desk, whole, self._schema_of(whole))
 
     def stage(self, ticket: LoadTicket, partition: int, attempt: int) -> StagedPart:
-        """Begin to stage a partition of a load, in any session of the cluster.
+        """Begin staging one partition of a load. Any session of the cluster may do so.
 
         Parameters
         ----------
         ticket : LoadTicket
-            Of the driver.
+            The load's ticket.
         partition : int
-            Which part of the rows; the driver's commit takes one attempt at each.
+            A number that identifies this part of the input.
         attempt : int
-            Which attempt at it.
+            The attempt number. A commit publishes one attempt per partition.
+
+        Returns
+        -------
+        StagedPart
+            A writer for the partition's rows.
 
         Raises
         ------
         StatementError
-            If that is no ticket of a load that can be staged.
+            If an argument is invalid, the job has already committed, or the table was recreated.
         """
         self._desk.check_usable()
         if not isinstance(ticket, LoadTicket):
-            raise StatementError(f"a ticket is what load.ticket gives, not a {type(ticket).__name__}")
+            raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
         schema = self._schema_of(ticket)
         check_ticket(ticket, schema, partition, attempt)
         return StagedPart(self._desk, ticket, schema, partition, attempt)
@@ -351,33 +384,40 @@ class Session:
 
     # Pinned snapshots.
     def pin(self, *tables: str, lease_s: float = LEASE_S_DEFAULT, timeout_s: float | None = None) -> Pinned:
-        """Keep tables as they are now, at one position of the order, to be read in parts from anywhere.
+        """Pin a consistent snapshot of tables, which any session can then read in parts.
 
-        Nothing is copied; what is overwritten later is kept as well, until the pin is closed or its
-        lease is over. Everything that this session has written before shows.
+        The snapshot includes this session's earlier writes. Pinning copies nothing, but data overwritten
+        afterwards stays in memory until the snapshot is closed or its lease expires.
 
         Parameters
         ----------
-        tables : str
-            Names.
+        *tables : str
+            The table names.
         lease_s : float
-            How long it lasts from now, and from when anybody has read of it last; a day at most.
+            Seconds until an unused snapshot expires; at most one day. Reading renews the lease.
         timeout_s : float, optional
-            The session's default if not given.
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Pinned
+            The snapshot. Read its parts with `read_pinned`.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if there is no such table.
+            If the table does not exist.
         RefusedError
-            If a storage process keeps too much for pins already.
+            If a storage process has reached its limit for pinned snapshots.
 
+        Examples
+        --------
         >>> import crescando
         >>> with crescando.open() as store:
         ...     seats = store.create_table("seats", like={"no": [1], "seat": ["1A"]}, primary_key="no")
         ...     _ = seats.insert([{"no": 7, "seat": "3C"}, {"no": 8, "seat": "9F"}])
         ...     with store.pin("seats") as pinned:
-        ...         _ = seats.delete().result()
+        ...         _ = seats.delete(None).result()
         ...         for part in pinned.parts("seats"):
         ...             for piece in store.read_pinned(pinned.ticket, part, where="no > 7"):
         ...                 print(piece.rows())
@@ -395,42 +435,44 @@ class Session:
         params: Params = (),
         timeout_s: float | None = None,
     ) -> Iterator[Answer]:
-        """Read a part of a pinned snapshot, piece by piece; in no particular order, and nothing twice.
+        """Read one part of a pinned snapshot in pages. Each row appears once, in unspecified order.
 
         Parameters
         ----------
         ticket : PinTicket
+            The snapshot's ticket.
         part : PinnedPart
+            One of `Pinned.parts`.
         columns, where, params
-            As for `Table.select`; names are those of the table when it was pinned.
+            As for `Table.select`, using the schema at the time of the pin.
         timeout_s : float, optional
-            How long each piece is waited for; the session's default if not given.
+            Seconds to wait for each page. Defaults to the session's timeout.
 
         Yields
         ------
         Answer
-            Some megabytes of rows; at least one piece, which may be empty.
+            A few megabytes of rows. There is at least one page, which may be empty.
 
         Raises
         ------
         SnapshotExpiredError
-            If nobody keeps the part any more, or can be reached who does.
+            If no reachable replica still holds the part.
         ReadFailedError
-            If the part has an erroneous row; pieces may have been given before.
+            If an expression fails on a row. Earlier pages may already have been returned.
         StatementError
-            If the statement is wrong.
+            If the statement is invalid. Nothing is sent.
         """
         return read_pinned(self._desk, ticket, part, columns, where, params, timeout_s)
 
     def in_flight(self) -> int:
-        """Count the operations that are sent and not answered."""
+        """Return the number of submitted operations that have not completed."""
         return self._desk.in_flight
 
     # The end.
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
-        """Refuse new work, wait for what is on its way, and leave the cluster.
+        """Reject new work, wait up to `timeout_s` seconds for operations in flight, and disconnect.
 
-        Closing twice does nothing; closing in a forked child does nothing.
+        Closing again, or in a forked child process, has no effect.
         """
         seconds = checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
         if self._desk.is_forked:
@@ -441,7 +483,7 @@ class Session:
 
     @property
     def is_closed(self) -> bool:
-        """Whether the session refuses new work."""
+        """Whether the session is closed."""
         return self._desk.is_closed
 
     def __enter__(self) -> Self:
@@ -470,24 +512,11 @@ class Session:
 
 
 class Store(Session, Generic[C]):
-    """An open store: a session of its own, and the maker of others.
+    """An open store, returned by `crescando.open` and `crescando.connect`.
 
-    Parameters
-    ----------
-    backend : Backend
-        Of the default session.
-    connect : callable
-        Makes the backend of a further session, by its name.
-    cluster : object
-        What administers the processes behind.
-    shutdown : callable
-        Ends everything that was started for the store, within the given seconds.
-    description : str
-        What the store is made of, for its `repr`.
-    serve : callable, optional
-        Makes it a server, given an address and certificates; None if it is a client itself.
-    timeout_s : float
-        How long calls wait if they do not say.
+    A store is itself a `Session`, and opens further ones with `session`. Use it as a context manager or
+    call `close`. Closing an embedded store discards its data; closing a connection leaves the cluster
+    running. A store cannot be used in a forked child process.
     """
 
     def __init__(
@@ -501,6 +530,8 @@ class Store(Session, Generic[C]):
         serve: Callable[[str, Path | str], str] | None = None,
         timeout_s: float = TIMEOUT_S_DEFAULT,
     ) -> None:
+        # `connect` opens a session's backend by name; `shutdown` takes a timeout in seconds;
+        # `serve` is None unless the store is embedded.
         super().__init__(backend, "default", timeout_s)
         self._connect = connect
         self._cluster = cluster
@@ -512,12 +543,19 @@ class Store(Session, Generic[C]):
 
     @property
     def cluster(self) -> C:
-        """What administers the processes behind."""
+        """The administration interface of the underlying cluster."""
         self._desk.check_process()
         return self._cluster
 
     def session(self, name: str, *, timeout_s: float | None = None) -> Session:
-        """Open a session; the same name gives the same open session.
+        """Return the open session called `name`, opening it if necessary.
+
+        Parameters
+        ----------
+        name : str
+            The session's name.
+        timeout_s : float, optional
+            The default timeout of a new session. Defaults to the store's.
 
         Raises
         ------
@@ -533,35 +571,38 @@ class Store(Session, Generic[C]):
             return found
 
     def serve(self, address: str = "127.0.0.1:0", *, tls: Path | str) -> str:
-        """Let clients on the network use this store, until it is closed.
+        """Accept network clients on this embedded store until it is closed.
 
         Parameters
         ----------
         address : str
-            ``host:port`` to listen at; port 0 takes a free one.
-        tls : path
-            The folder of an authority, as ``crescando certs init`` makes it; or one file that
-            names every process of the store and ``node/store``.
+            The ``host:port`` to listen on. Port 0 selects a free port.
+        tls : Path or str
+            A certificate authority directory created by ``crescando certs init``, or one credentials file
+            that names every process of the store and ``node/store``.
 
         Returns
         -------
         str
-            What clients pass to `crescando.connect`.
+            The address to pass to `crescando.connect`.
 
         Raises
         ------
         SpecError
-            If it cannot listen there, serves already, or is a client itself.
+            If the address is unavailable, or the store is already serving or is not embedded.
         CredentialsError
             If the certificates cannot be used.
         """
         self._desk.check_usable()
         if self._serve is None:
-            raise SpecError("this store is a client of a cluster, which serves already; connect to that")
+            raise SpecError(
+                "only an embedded store can serve, and this one is a client of a cluster; "
+                "connect to the cluster directly"
+            )
         return self._serve(address, tls)
 
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
-        """Close every session, then everything that was started for the store."""
+        """Close all sessions and release the store's resources, waiting up to `timeout_s` seconds."""
         end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
         if self._desk.is_forked:
             return

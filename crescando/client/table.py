@@ -1,9 +1,4 @@
-"""The verbs of a table.
-
-Rules of the file: writes return a handle at once, since a stream of writes is
-what the system is made for; reads block, and have a ``_nowait`` form that
-returns a handle. Every statement is checked before anything is sent.
-"""
+"""Reads and writes on one table."""
 
 from __future__ import annotations
 
@@ -58,15 +53,32 @@ PreparedWrite = PreparedStatement[WriteHandle]
 
 
 class Table:
-    """A table of a session; made by ``Session.table``.
+    """A table, returned by `Session.table` and `Session.create_table`.
 
-    Predicates are expressions (``col("origin") == "JFK"``), text with ``?`` or
-    ``:name`` and `params`, or None for every row.
+    Writes return a `WriteHandle` without waiting for execution: call its ``result()``, or await it, to
+    see row counts and errors. Reads block; their ``_nowait`` forms return a `ReadHandle`. Every statement
+    is validated before it is sent.
 
-    Parameters
+    A predicate (``where``) is an expression such as ``col("origin") == "JFK"``, an SQL string with ``?``
+    or ``:name`` parameters, or None for all rows. In SQL, strings take single quotes; column names that
+    are keywords or contain spaces or punctuation take double quotes.
+
+    Attributes
     ----------
-    desk : Desk
     name : str
+        The table's name.
+
+    Examples
+    --------
+    >>> import crescando
+    >>> with crescando.open() as store:
+    ...     items = store.create_table("items", like={"id": [1], "stock": [0]}, primary_key="id")
+    ...     items.insert([{"id": 1, "stock": 5}, {"id": 2, "stock": 0}]).result().affected
+    ...     items.update("id = ?", "stock = stock - 1", (1,)).result().affected
+    ...     items.select(where="stock > 0").dicts()
+    2
+    1
+    [{'id': 1, 'stock': 4}]
     """
 
     def __init__(self, desk: Desk, name: str) -> None:
@@ -75,39 +87,41 @@ class Table:
 
     @property
     def schema(self) -> TableSchema:
-        """The schema, as far as this session has heard."""
+        """The table's schema, from the session's cached catalog."""
         return self._desk.schema(self.name)
 
     # Writes.
     def insert(
         self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
     ) -> WriteHandle:
-        """Add rows; a row whose key exists is rejected and stays as it is.
+        """Insert rows. A row whose key already exists is rejected; the others are written.
+
+        An input above 8,192 rows or 64 MiB is split into several operations, each atomic on its own. To
+        publish a large input atomically, use `Session.begin_load`.
 
         Parameters
         ----------
         rows : object
-            One dict, dicts, tuples in column order, a dict of columns, a NumPy structured
-            array, a pandas or Polars frame, or an Arrow table or stream (see docs/dataframes.md).
-            Columns not given become NULL.
+            One dict, an iterable of dicts or of tuples in column order, a dict of columns, a NumPy
+            structured array, a pandas or Polars DataFrame, or an Arrow table or stream. Omitted columns
+            become NULL.
         nan_is_null : bool, optional
-            By default, pandas' missing values are NULL, except in a NOT NULL float column.
-            False keeps NaN; True makes NaN NULL for every kind of input.
+            By default, pandas' missing values become NULL, except in a NOT NULL float column. False keeps
+            NaN; True converts NaN to NULL for every kind of input.
         returning : sequence of str, optional
-            Columns of the rows written, for ``result().returned``: ``"id"`` or
-            ``"new.id"`` as they are after, ``"old.id"`` as they were before (NULL
-            where there was no row), ``"*"`` for all. Rejected rows return nothing.
+            Columns to return in ``result().returned``: ``"id"`` or ``"new.id"`` for the value after the
+            write, ``"old.id"`` for the value before it (NULL for a new row), or ``"*"`` for all columns.
+            Rejected rows are not returned.
 
         Returns
         -------
         WriteHandle
-            One for all. More than 8,192 rows, or 64 MiB, are several operations, each
-            atomic by itself, along the ring.
+            One handle for the whole input.
 
         Raises
         ------
         UnknownColumnError, TypeMismatchError
-            If the rows do not fit the table; then nothing was sent.
+            If the rows do not match the schema. Nothing is sent.
         ClosedError
             If the session is closed.
         """
@@ -116,10 +130,10 @@ class Table:
     def upsert(
         self, rows: object, *, nan_is_null: bool | None = None, returning: Returning = None
     ) -> WriteHandle:
-        """Add rows, or replace the given columns of those whose key exists.
+        """Insert rows, or update the supplied columns of rows whose primary key exists.
 
-        Takes and raises what `insert` does. Of rows with equal keys in one
-        call the last wins.
+        Arguments, result and errors are those of `insert`. The table needs a primary key, and all rows
+        must supply the same columns. If a key occurs more than once, the last row wins.
         """
         if not self.schema.primary_key:
             raise StatementError(f"table {self.name!r} has no primary key to upsert by; use insert")
@@ -128,31 +142,51 @@ class Table:
     def update(
         self, where: Where, set: SetList, params: Params = (), *, returning: Returning = None
     ) -> WriteHandle:
-        """Change the rows that a predicate matches.
+        """Update the rows that match a predicate.
 
         Parameters
         ----------
         where : Expr, str or None
+            The predicate. None matches all rows.
         set : mapping or str
-            Column to constant or expression over the old row; or a SET list as
-            text, whose ``?`` come before those of `where`.
+            A mapping from column names to constants or expressions, or an SQL SET list such as
+            ``"stock = stock - ?"``. Expressions see the row before the update. In a mapping, a string is
+            a constant, not SQL.
         params : sequence or mapping
+            Values for ``?`` (those in `set` first, then `where`) or for ``:name``.
         returning : sequence of str, optional
-            As of `insert`: ``returning=["id", "old.price", "new.price"]``.
+            As for `insert`, for example ``["id", "old.price", "new.price"]``.
+
+        Returns
+        -------
+        WriteHandle
+            The pending write.
 
         Raises
         ------
         KeyUpdateError
-            For a column of the key.
+            If a key column is assigned.
         StatementError
-            If the statement is wrong otherwise; then nothing was sent.
+            If the statement is invalid. Nothing is sent.
         """
         return self._write(_builder(_update, where, set, returning), params)
 
     def delete(self, where: Where, params: Params = (), *, returning: Returning = None) -> WriteHandle:
-        """Remove the rows that a predicate matches; None removes all.
+        """Delete the rows that match a predicate.
 
-        `returning` is as of `insert`, but that plain names are columns as they were.
+        Parameters
+        ----------
+        where : Expr, str or None
+            The predicate. None matches all rows.
+        params : sequence or mapping
+            Values for ``?`` or ``:name``.
+        returning : sequence of str, optional
+            As for `insert`, except that a plain name returns the value before the delete.
+
+        Returns
+        -------
+        WriteHandle
+            The pending write.
         """
         return self._write(_builder(_delete, where, returning), params)
 
@@ -170,43 +204,48 @@ class Table:
         isolation: Isolation = "sequential",
         timeout_s: float | None = None,
     ) -> Answer:
-        """Read rows, at one position of the order.
+        """Read the rows that match a predicate.
 
         Parameters
         ----------
         columns : sequence of str or Expr, optional
-            Names, expressions, or SQL such as ``"*, upper(origin) AS o"``; all
-            columns if not given.
+            Names, expressions, or SQL such as ``"*, upper(origin) AS o"``. Defaults to all columns.
         where : Expr, str or None
+            The predicate. None matches all rows.
         params : sequence or mapping
-            Values for ``?`` (columns first, then `where`) or ``:name``.
-        order_by : sequence of str or Expr, optional
-            ``"x"``, ``"x desc nulls first, 2"``, ``col("x").desc()``; ties go by the primary key.
-            With `distinct`, over output columns.
+            Values for ``?`` (those in `columns` first, then `where`) or for ``:name``. To bind a list,
+            write ``id IN ?`` without parentheses.
         distinct : bool
-            Whether to give each combination of values once (NULL equals NULL here).
+            Whether to remove duplicate rows. NULLs compare equal.
+        order_by : sequence of str or Expr, optional
+            Sort keys such as ``"x"``, ``"x desc nulls first, 2"`` or ``col("x").desc()``. The primary key
+            breaks ties. With `distinct`, keys refer to output columns.
         offset : int
-            Rows to leave out first; without `order_by` the first by all output columns.
+            The number of rows to skip.
         limit : int, optional
-            Most rows to give. Every storage process sends its first ``offset + limit``
-            rows only. Without `order_by` they are the first by all output columns.
+            The maximum number of rows. Each storage process sends at most ``offset + limit`` rows.
+            Without `order_by`, `offset` and `limit` apply to the rows sorted by all output columns.
         isolation : str
-            ``"sequential"``, in the session's order; ``"snapshot"``, which is
-            not ordered itself: at the position the lead router has reached,
-            behind what the session has seen and written; or ``"basic"``, asked of the
-            owners directly: each answers at a position of its own, behind what the session
-            has seen and written (RB13 §6.7).
+            ``"sequential"`` orders the read in the log with the session's other operations.
+            ``"snapshot"`` bypasses the log and reads at the lead router's current position. ``"basic"``
+            queries the replicas directly, and each may answer at a different position. Every level
+            reflects what the session has already read or written.
         timeout_s : float, optional
-            The session's default if not given.
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Answer
+            The result rows.
 
         Raises
         ------
         StatementError
-            If the statement is wrong; nothing was sent.
+            If the statement is invalid. Nothing is sent.
         ReadFailedError
-            If the predicate or a column has no value on some row.
+            If an expression fails on a row, for example through division by zero.
         DeadlineError
-            If the time is over first.
+            If the timeout expires. The read is cancelled.
         """
         build = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
         answer: Answer = self._wait(build, params, timeout_s)
@@ -224,7 +263,7 @@ class Table:
         limit: int | None = None,
         isolation: Isolation = "sequential",
     ) -> ReadHandle[Answer]:
-        """Submit a `select` and give its handle."""
+        """Like `select`, but return a handle."""
         select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
         return self._read(select, params)
 
@@ -242,37 +281,38 @@ class Table:
         timeout_s: float | None = None,
         **aggregates: AggregateCall,
     ) -> Answer:
-        """Read aggregates: ``table.aggregate(n=agg.count(), late=agg.max("dep_delay"))``.
+        """Compute aggregates: ``table.aggregate(n=agg.count(), late=agg.max("dep_delay"))``.
 
         Parameters
         ----------
         where : Expr, str or None
+            The predicate. None matches all rows.
         params : sequence or mapping
-            Values for ``?`` (`group_by` first, then `where`) or ``:name``.
+            Values for ``?`` (those in `group_by` first, then `where`) or for ``:name``.
         group_by : sequence of str or Expr, optional
-            Names, expressions, or text such as ``"extract(year from day) AS y"``;
-            one row per combination of their values, NULL being one of them.
+            Names, expressions, or SQL such as ``"extract(year from day) AS y"``. NULLs form one group.
         having : Expr or str, optional
-            Over the output columns; keeps the groups on which it is true. Takes no parameters.
+            A predicate on the output columns that filters groups. It cannot have parameters.
         order_by : sequence of str or Expr, optional
-            Over the output columns; ties go by the grouping terms.
-        offset, limit : int, optional
-            Groups to leave out first, and most groups to give.
+            Sort keys over the output columns. The grouping keys break ties.
+        offset : int
+            The number of groups to skip.
+        limit : int, optional
+            The maximum number of groups.
         isolation, timeout_s
-            As of `select`.
+            As for `select`.
         **aggregates : AggregateCall
-            From `crescando.agg`.
+            Functions from ``crescando.agg``. Each keyword names an output column.
 
         Returns
         -------
         Answer
-            A column per grouping term and per aggregate; one row per group, or
-            one row if there is no `group_by`.
+            The grouping keys followed by the aggregates: one row per group, or one without `group_by`.
 
         Raises
         ------
         StatementError, ReadFailedError, DeadlineError
-            As `select`.
+            As for `select`.
         """
         build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
         answer: Answer = self._wait(build, params, timeout_s)
@@ -291,7 +331,7 @@ class Table:
         isolation: Isolation = "sequential",
         **aggregates: AggregateCall,
     ) -> ReadHandle[Answer]:
-        """Submit an `aggregate` and give its handle."""
+        """Like `aggregate`, but return a handle."""
         build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
         return self._read(build, params)
 
@@ -303,14 +343,14 @@ class Table:
         isolation: Isolation = "sequential",
         timeout_s: float | None = None,
     ) -> int:
-        """Count the rows that a predicate matches."""
+        """Return the number of rows that match a predicate. Arguments are as for `select`."""
         count: int = self._wait(partial(_count, where, isolation), params, timeout_s)
         return count
 
     def count_nowait(
         self, where: Where = None, params: Params = (), *, isolation: Isolation = "sequential"
     ) -> ReadHandle[int]:
-        """Submit a `count` and give its handle."""
+        """Like `count`, but return a handle."""
         return self._read(partial(_count, where, isolation), params)
 
     def explain(
@@ -321,9 +361,9 @@ class Table:
         columns: Columns = None,
         timeout_s: float | None = None,
     ) -> tuple[Explanation, ...]:
-        """Ask every storage process how it would find the rows of a `select`; nothing is read.
+        """Return each storage process's plan for a `select`, without executing it.
 
-        Other statements are explained by their prepared form: ``prepare_update(...).explain(params)``.
+        To explain another statement, prepare it: ``table.prepare_update(...).explain(params)``.
         """
         return self.prepare_select(columns, where).explain(params, timeout_s=timeout_s)
 
@@ -339,7 +379,7 @@ class Table:
         limit: int | None = None,
         isolation: Isolation = "sequential",
     ) -> PreparedRead:
-        """Prepare a `select`: call it with values, or give many sets of values to its ``many``."""
+        """Return a `PreparedStatement` for a `select` whose parameters are supplied later."""
         select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
         return PreparedStatement(self._desk, self.name, select)
 
@@ -355,16 +395,16 @@ class Table:
         isolation: Isolation = "sequential",
         **aggregates: AggregateCall,
     ) -> PreparedRead:
-        """Prepare an `aggregate`."""
+        """Return a `PreparedStatement` for an `aggregate` whose parameters are supplied later."""
         build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
         return PreparedStatement(self._desk, self.name, build)
 
     def prepare_update(self, where: Where, set: SetList, *, returning: Returning = None) -> PreparedWrite:
-        """Prepare an `update`."""
+        """Return a `PreparedStatement` for an `update` whose parameters are supplied later."""
         return PreparedStatement(self._desk, self.name, _builder(_update, where, set, returning))
 
     def prepare_delete(self, where: Where, *, returning: Returning = None) -> PreparedWrite:
-        """Prepare a `delete`."""
+        """Return a `PreparedStatement` for a `delete` whose parameters are supplied later."""
         return PreparedStatement(self._desk, self.name, _builder(_delete, where, returning))
 
     def __repr__(self) -> str:
@@ -498,5 +538,5 @@ def _groups(
 def _isolated(template: Template, isolation: Isolation) -> Template:
     if isolation not in get_args(Isolation):
         known = " or ".join(map(repr, get_args(Isolation)))
-        raise StatementError(f"isolation is {known}, not {isolation!r}")
+        raise StatementError(f"isolation must be {known}, not {isolation!r}")
     return replace(template, isolation=isolation)

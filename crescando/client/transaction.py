@@ -1,11 +1,8 @@
-"""Transactions: several writes, on any tables, at one position of the order.
+"""Transactions: several writes, on any tables, at one log position.
 
-Rules of the file: a block's writes are prepared one by one, so that a faulty one
-raises where it stands, and sent as one message when the block ends; if it ends
-by an exception, nothing is sent. Reads are refused: a transaction is a message,
-which nobody can stop half-way to look at an answer. What a write is to depend
-on goes into its predicate. If a table has changed meanwhile, nothing of it has
-happened, and all of it is prepared again and sent again, once.
+Each write is validated when it is added, and all are sent as one message when the block ends. Reads are
+rejected because that message cannot pause for the client. If a schema has changed in the meantime,
+nothing is applied, and the whole transaction is rebound and resent once.
 """
 
 from __future__ import annotations
@@ -28,7 +25,7 @@ from crescando.protocol.requests import Request, Step, WriteOutcome
 
 V = TypeVar("V")
 
-_EMPTY = "it holds no writes"
+_EMPTY = "it contains no writes"
 
 ROWS_TOGETHER = 8 * ROWS_MAX
 """Rows that one transaction may insert: every owner executes all of them at once."""
@@ -70,7 +67,9 @@ class Draft(Desk):
         """
         if self._flight is None:
             if not self._ended:
-                raise StatementError("the transaction is sent when its block ends; ask behind it")
+                raise StatementError(
+                    "the transaction is sent when its block ends; read its results after the with block"
+                )
             raise RefusedError(f"nothing was sent: {self._ended}")
         return self._flight
 
@@ -119,15 +118,18 @@ class Draft(Desk):
         self.check_usable()
         if any(request.shape.kind is Kind.READ for request in requests):
             raise StatementError(
-                "a transaction holds writes only: it is one message, executed at one position, and nobody "
-                "waits in the middle of it; read before it, and let predicates say what must still hold"
+                "a transaction can contain writes only; read before it, and put the conditions that must "
+                "still hold in the predicates of its writes"
             )
         first = len(self._requests)
         if first + len(requests) > STEPS_MAX:
-            raise StatementError(f"a transaction holds at most {STEPS_MAX} writes")
+            raise StatementError(f"a transaction can contain at most {STEPS_MAX} writes")
         n_rows = sum(map(_rows_of, [*self._requests, *requests]))
         if n_rows > ROWS_TOGETHER:
-            raise StatementError(f"a transaction inserts at most {ROWS_TOGETHER} rows, not {n_rows}")
+            raise StatementError(
+                f"a transaction can insert at most {ROWS_TOGETHER} rows, not {n_rows}; "
+                "use begin_load() for more"
+            )
         self._requests += requests
         self._agains += agains
         return tuple(StepFlight(self, first + place) for place in range(len(requests)))
@@ -147,7 +149,7 @@ class Draft(Desk):
         requests, agains = tuple(self._requests), tuple(self._agains)
         self._ended = _EMPTY
         if requests:
-            self._ended = "it was not sent"
+            self._ended = "submitting the transaction failed"
 
             def again(catalog: Catalog) -> Request:
                 return together([each(catalog) for each in agains])
@@ -194,14 +196,13 @@ class StepFlight(Flight):
 
 
 class Transaction:
-    """Writes that take effect together; made by ``Session.transaction``, used as a block.
+    """Writes that take effect together, returned by `Session.transaction`.
 
-    Parameters
-    ----------
-    desk : Desk
-        The session's.
-    find : callable
-        Gives a table of the session by name.
+    Use it in a ``with`` block. The writes are sent when the block ends, or discarded if it raises. A
+    transaction cannot read; express conditions in the predicates of its writes.
+
+    There is no rollback after sending: a rejected row keeps its values while all other rows are written.
+    Call ``transaction.handle.result()`` to detect this.
     """
 
     def __init__(self, desk: Desk, find: Callable[[str], Table]) -> None:
@@ -210,36 +211,36 @@ class Transaction:
         self._writes: list[WriteHandle] = []
 
     def table(self, name: str) -> Table:
-        """Give a table whose writes belong to the transaction.
+        """Return a table whose writes belong to this transaction.
 
-        They return handles as ever, which know nothing before the block has ended.
+        The results of those writes are available only after the block ends.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if the cluster has no such table.
+            If the table does not exist.
         """
         self._find(name)
         return Table(self._draft, name)
 
     def add(self, operation: BoundOperation[WriteHandle]) -> WriteHandle:
-        """Add a write of a prepared statement: ``transaction.add(prepared.bind(params))``."""
+        """Add a prepared write and return its handle: ``transaction.add(prepared.bind(params))``."""
         return self.extend([operation])[0]
 
     def extend(self, operations: Sequence[BoundOperation[WriteHandle]]) -> list[WriteHandle]:
-        """Add several writes of prepared statements."""
+        """Add several prepared writes and return their handles."""
         return submit_many(self._draft, operations)
 
     @property
     def handle(self) -> TransactionHandle:
-        """The transaction on its way, with one result per write, in their order.
+        """The handle of the submitted transaction, which yields one result per write.
 
         Raises
         ------
         StatementError
             If the block has not ended.
         RefusedError
-            If it ended by an exception, so that nothing was sent.
+            If the block raised an exception, so that nothing was sent.
         """
         return self._draft.handle(self._writes)
 
@@ -254,7 +255,7 @@ class Transaction:
             if error is None:
                 self._draft.submit()
             else:
-                self._draft.abandon(f"its block ended by {type(error).__name__}")
+                self._draft.abandon(f"its block raised {type(error).__name__}")
         finally:
             self._writes += self._draft.take_handles()
 

@@ -100,7 +100,8 @@ def check_order(
         if record.position in seen:
             verdict.order_faults += 1
             verdict.tell(
-                "order", f"position {record.position} was given to {record} and {seen[record.position]}"
+                "order",
+                f"position {record.position} was assigned to both {record} and {seen[record.position]}",
             )
         seen[record.position] = record
     n_moved = 0
@@ -111,9 +112,7 @@ def check_order(
         n_moved += len(known) - _longest_ascent([record.position or 0 for record in known])
     if n_moved > moved_max:
         verdict.order_faults += n_moved - moved_max
-        verdict.tell(
-            "order", f"{n_moved} reads are out of their session's order, {moved_max} were sent again"
-        )
+        verdict.tell("order", f"{n_moved} reads are out of session order, but only {moved_max} were resent")
 
 
 def _check_loaded(records: Sequence[Record], loaded: Sequence[int], verdict: Verdict) -> None:
@@ -122,7 +121,9 @@ def _check_loaded(records: Sequence[Record], loaded: Sequence[int], verdict: Ver
     n_doubled = len(loaded) - len(set(loaded))
     if early or n_doubled:
         verdict.order_faults += len(early) + n_doubled
-        verdict.tell("order", f"loading has {n_doubled} positions twice and lies above {early[:3]}")
+        verdict.tell(
+            "order", f"the initial load has {n_doubled} duplicate positions and is ordered after {early[:3]}"
+        )
 
 
 def _check_session(own: list[Record], verdict: Verdict) -> None:
@@ -133,13 +134,17 @@ def _check_session(own: list[Record], verdict: Verdict) -> None:
         assert position is not None
         if position < last_write:
             verdict.order_faults += 1
-            verdict.tell("order", f"{record} is not above its session's write before it, at {last_write}")
+            verdict.tell(
+                "order", f"{record} is not ordered after its session's previous write, at {last_write}"
+            )
         if is_read(record.operation):
             last_read = max(last_read, position)
         else:
             if position < last_read:
                 verdict.order_faults += 1
-                verdict.tell("order", f"{record} is not above a read submitted before it, at {last_read}")
+                verdict.tell(
+                    "order", f"{record} is not ordered after a read submitted before it, at {last_read}"
+                )
             last_write = max(last_write, position)
 
 
@@ -206,13 +211,13 @@ def _difference(record: Record, expected: Rows | Counts, plain_rows: PlainRows) 
     match record.outcome, expected:
         case Answered(answer=answer), Rows(rows):
             given, right = Counter(plain_rows(answer)), Counter(rows)
-            return f"{where}: missing {list(right - given)[:3]}, too many {list(given - right)[:3]}"
+            return f"{where}: missing {list(right - given)[:3]}, unexpected {list(given - right)[:3]}"
         case Written(affected=affected, rejected=rejected), Counts():
             return (
-                f"{where}: affected {affected} and rejected {rejected}, "
-                f"where SQLite says {expected.affected} and {expected.rejected}"
+                f"{where}: affected {affected} and rejected {rejected}, but SQLite reports "
+                f"{expected.affected} and {expected.rejected}"
             )
-    return f"{where}: {record.outcome} is not the answer to such an operation"
+    return f"{where}: {record.outcome} is not a valid result for this operation"
 
 
 @dataclass(frozen=True, slots=True)

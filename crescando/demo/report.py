@@ -171,7 +171,7 @@ class Report:
                 )
                 for kill in self.kills
             ),
-            ("reads asked again", f"{again:,}"),
+            ("reads retried", f"{again:,}"),
             ("compared with SQLite", f"{verdict.n_checked:,} operations, {verdict.n_replicas} replicas"),
             ("time", ", ".join(f"{name} {spent:.1f} s" for name, spent in self.phases_s.items())),
         ]

@@ -218,7 +218,7 @@ def _load(store: Any, flights: Flights, progress: Telling) -> tuple[int, ...]:
     progress.update(result.affected)
     if (result.affected, result.rejected) != (len(flights), 0):
         raise InvariantError(
-            f"of {len(flights)} flights {result.affected} were written, {result.rejected} rejected"
+            f"{result.affected} of {len(flights)} flights were written, {result.rejected} rejected"
         )
     positions: tuple[int, ...] = result.positions
     return positions
@@ -291,7 +291,7 @@ def _check_replicas(
     for process, key_range in owned:
         if process in killed:
             verdict.ring_faults += 1
-            verdict.tell("ring", f"{process} was killed and is still named as an owner of {key_range}")
+            verdict.tell("ring", f"{process} was killed but is still listed as an owner of {key_range}")
             continue
         answer = store.cluster.read_replica(process, key_range, TABLE)
         check.compare(Replica(process, key_range, plain_rows(answer)))
@@ -300,7 +300,7 @@ def _check_replicas(
     for process in killed:
         if process.role == "storage" and _answers(store.cluster, process, FULL_RING):
             verdict.ring_faults += 1
-            verdict.tell("ring", f"{process} was killed and still answers")
+            verdict.tell("ring", f"{process} was killed but still responds")
 
 
 def _answers(cluster: Any, process: ProcessId, key_range: KeyRange) -> bool:

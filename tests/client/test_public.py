@@ -12,6 +12,9 @@ import pytest
 import crescando
 
 MODULES = (
+    "crescando.client.store",
+    "crescando.client.table",
+    "crescando.client.bulk.load",
     "crescando.client.expressions.expression",
     "crescando.client.expressions.functions",
     "crescando.client.expressions.parser",

@@ -365,7 +365,7 @@ def test_errors_speak_of_what_was_written(flights: Table) -> None:
     flights.select(where=(col("delay") > 5) & (col("origin") == "JFK"))
     with pytest.raises(TypeMismatchError, match=r"col\('origin'\) == 5"):
         flights.select(where=(col("delay") > 5) & (col("origin") == 5))
-    with pytest.raises(PredicateError, match="has 1 parameters and was given 0"):
+    with pytest.raises(PredicateError, match="has 1 parameter and was given 0"):
         flights.select(where="delay > 5 AND origin = ?")
     with pytest.raises(PredicateError, match=r"write \('JFK',\)"):
         flights.select(where="delay > 5 AND origin = ?", params="JFK")
@@ -477,5 +477,5 @@ def test_wide_predicates_are_answered(flights: Table, n_terms: int) -> None:
     if n_terms < 1_000:
         assert ids(flights.select(["id"], text)) == [1]
     else:
-        with pytest.raises(PredicateError, match="compare with a list of constants by IN"):
+        with pytest.raises(PredicateError, match="use IN for a list of constants"):
             flights.select(["id"], text)

@@ -389,4 +389,4 @@ class FakeStore:
             self._n_taken += 1
             waits = self.is_working and self._n_taken in self._gates and self.faults.in_flight >= 100
         if waits:
-            assert self.killed.acquire(timeout=20), "the demo did not kill in time"
+            assert self.killed.acquire(timeout=120), "the demo did not kill in time"

@@ -36,8 +36,13 @@ def run_against(faults: Faults, plan: Plan = PLAN) -> Report:
     return run(plan, Silence(), opener)
 
 
+@cache
+def clean_run() -> Report:
+    return run_against(Faults())
+
+
 def test_right_store_passes() -> None:
-    report = run_against(Faults())
+    report = clean_run()
 
     assert report.failures() == ()
     assert report.verdict.told == []
@@ -103,7 +108,7 @@ def test_lost_write_is_counted_and_named() -> None:
 
 
 def test_json_has_the_promised_keys() -> None:
-    told = json.loads(run_against(Faults()).to_json())
+    told = json.loads(clean_run().to_json())
 
     assert told["rows"] == 4_000
     assert told["operations"] == 1_500

@@ -52,16 +52,24 @@ OrderBy = Sequence[ExpressionLike | Ordering | int] | ExpressionLike | Ordering 
 Names = Sequence[str]
 
 _DELIMITERS = re.compile(r"""'[^']*'|"[^"]*"|[(),]""")
+_QUOTED = re.compile(r"""("[^"]*"|'[^']*')""")
 _DIRECTION = re.compile(r"(?<=\S)(?:\s++(asc|desc))?(?:\s++nulls\s++(first|last))?\Z", re.IGNORECASE)
 
 
 def expr(text: str, params: Params = ()) -> Expr:
-    """Give the expression that a text stands for: ``expr("dep_delay + ?", (5,))``.
+    """Parse an SQL expression: ``expr("dep_delay + ?", (5,))``.
+
+    Parameters
+    ----------
+    text : str
+        The SQL expression.
+    params : sequence or mapping
+        Values for all its ``?`` or ``:name`` parameters.
 
     Raises
     ------
     PredicateError
-        With text and position, if it is malformed, or parameters are missing.
+        If the syntax is invalid or the values do not match the parameters.
     """
     from crescando.client.expressions.parser import parse_expression
 
@@ -79,21 +87,24 @@ def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names
     if isinstance(value, Expr):
         return value
     if not isinstance(value, str):
-        raise PredicateError(f"a column name, text or expression is needed, not {value!r}")
+        raise PredicateError(f"expected a column name, an SQL string or an expression, not {value!r}")
     if value in names:
         return ColumnName(value)
     if value.isidentifier():
         return Identifier(value)
     from crescando.client.expressions.parser import parse_where
 
-    return parse_where(value, first_positional)
+    try:
+        return parse_where(value, first_positional)
+    except PredicateError as error:
+        raise _with_quoting_hint(error, names) from None
 
 
 def read_template(columns: Columns, where: Where, names: Names = ()) -> Template:
     """Give the template of a SELECT."""
     outputs = _outputs(columns, names)
     if columns is not None and not outputs:
-        raise PredicateError("a read has at least one column; pass None for all")
+        raise PredicateError("a read needs at least one column; pass None for all columns")
     return Template(Kind.READ, predicate_of(where, _n_positional(outputs), names), outputs)
 
 
@@ -127,13 +138,18 @@ def update_template(
     if isinstance(assignments, str):
         from crescando.client.expressions.parser import parse_assignments
 
-        listed = parse_assignments(assignments, names)
+        try:
+            listed = parse_assignments(assignments, names)
+        except PredicateError as error:
+            raise _with_quoting_hint(error, names) from None
     elif isinstance(assignments, Mapping):
         listed = tuple((name, lit(value)) for name, value in assignments.items())
     else:
-        raise PredicateError(f"set is a dict of columns and values, or text, not {assignments!r}")
+        raise PredicateError(
+            f"set must be a dict of columns and values or an SQL string, not {assignments!r}"
+        )
     if not listed:
-        raise PredicateError("an update assigns at least one column")
+        raise PredicateError("an update must assign at least one column")
     _refuse_twice([name for name, _ in listed], "assigned column")
     where = predicate_of(where, _n_positional(listed), names)
     return Template(Kind.UPDATE, where, assignments=listed, returning=returning)
@@ -176,7 +192,7 @@ def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) 
         is_before = prefix == "old." if prefix else is_delete
         found += (ReturnedColumn(prefix + each, schema.column(each).name, is_before) for each in columns)
     if not found:
-        raise PredicateError("returning names at least one column; pass None for none")
+        raise PredicateError("returning needs at least one column; pass None to return nothing")
     _refuse_twice([each.name for each in found], "returned column")
     return tuple(found)
 
@@ -205,7 +221,7 @@ def having_of(having: Where, names: Names) -> Expr | None:
     """Give a HAVING as an expression over output columns; None keeps every group."""
     found = predicate_of(having, 0, names)
     if found is not None and placeholders([found]):
-        raise PredicateError("having takes no parameters; write the constants into it")
+        raise PredicateError("having takes no parameters; use literals instead")
     return found
 
 
@@ -271,8 +287,32 @@ def limit_of(limit: int | None, offset: int) -> Expr | None:
         if number is not None and (
             isinstance(number, bool) or not isinstance(number, int | np.integer) or number < 0
         ):
-            raise PredicateError(f"{name} is a number of rows, not {number!r}")
+            raise PredicateError(f"{name} must be a non-negative number of rows, not {number!r}")
     return None if limit is None else lit(min(int(limit) + int(offset), INT64_MAX))
+
+
+def _with_quoting_hint(error: PredicateError, names: Names) -> PredicateError:
+    """Add a hint to a syntax error if its SQL has an unquoted column name that needs quotes."""
+    unquoted = _QUOTED.sub("\0", error.text)
+    # An END that closes a CASE is not a column named end.
+    if n_cases := len(re.findall(r"(?i)\bcase\b", unquoted)):
+        unquoted = re.sub(r"(?i)\bend\b", "", unquoted, count=n_cases)
+    for name in sorted((name for name in names if name in unquoted), key=len, reverse=True):
+        if re.search(rf"(?<!\w){re.escape(name)}(?!\w)", unquoted) and _needs_quotes(name):
+            escaped = name.replace('"', '""')
+            message = f'{error.message} (to refer to column {name!r}, double-quote it: "{escaped}")'
+            return PredicateError(message, error.text, error.position)
+    return error
+
+
+def _needs_quotes(name: str) -> bool:
+    from crescando.client.expressions.parser import parse_where
+
+    try:
+        parse_where(name)
+    except PredicateError:
+        return True
+    return False
 
 
 def _items(argument: Any, names: Names) -> Iterator[Any]:
@@ -330,7 +370,10 @@ def _output(column: ExpressionLike, first_positional: int, names: Names) -> tupl
     if isinstance(column, str) and not column.isidentifier():
         from crescando.client.expressions.parser import parse_output
 
-        name, term = parse_output(column, first_positional)
+        try:
+            name, term = parse_output(column, first_positional)
+        except PredicateError as error:
+            raise _with_quoting_hint(error, names) from None
         is_bare = name == column and not column.lstrip().startswith(("(", "+"))
         return resolve(term, names) if is_bare and isinstance(term, ColumnName) else name, term
     term = expression_of(column)

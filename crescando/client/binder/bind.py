@@ -71,7 +71,7 @@ from crescando.engine.statement.functions import (
     result_type,
 )
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.errors import PredicateError, StatementError, TypeMismatchError
+from crescando.errors import PredicateError, StatementError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 
 _MIRRORED = {"=": "=", "<>": "<>", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
@@ -177,8 +177,8 @@ class Binder:
             return _cast(bound, kind)
         rounded = f"round(..., {kind.scale}) or " if kind.is_exact and bound.type.is_number else ""
         raise TypeMismatchError(
-            f"column {column.name!r} is {kind.value} and cannot take {expression!r}, "
-            f"which is {bound.type.value}; use {rounded}.cast({kind.value!r}) if that is meant"
+            f"column {column.name!r} is {kind.value} and cannot take {expression!r}, which is "
+            f"{bound.type.value}; convert it with {rounded}.cast({kind.value!r})"
         )
 
     def _is_rounded(self, term: Term, scale: int) -> bool:
@@ -288,6 +288,10 @@ class Binder:
                 name = resolve(expression, self._names)
                 if isinstance(expression, Identifier) and name.lower() in _CLOCK and name not in self._names:
                     return self._clock(name.lower())
+                if expression.is_quoted and name not in self._names:
+                    literal = name.replace("'", "''")
+                    hint = f"if you mean a string, use single quotes: '{literal}'"
+                    raise UnknownColumnError(name, self._schema.name, self._schema.column_names, hint)
                 column = self._schema.column(name)
                 return ColumnRef(column.id, column.type)
             case Literal():
@@ -303,7 +307,7 @@ class Binder:
                     return self._call(expression)
                 except TypeMismatchError as error:
                     raise _placed_in(error, expression) from error
-        raise PredicateError(f"{expression!r} is not an expression of the store")
+        raise PredicateError(f"{expression!r} is not a supported expression")
 
     def _clock(self, name: str) -> _Loose:
         self._now = self._now or current_time()
@@ -413,7 +417,9 @@ class Binder:
         self.has_guessed |= _is_unbound(bound)
         term = self._settled(bound, None if _is_date(bound) else DataType.TIMESTAMP)
         if term.type not in TEMPORAL:
-            raise TypeMismatchError(f"an interval is added to a date or timestamp, not to {term.type.value}")
+            raise TypeMismatchError(
+                f"an interval can only be added to a date or timestamp, not to {term.type.value}"
+            )
         totals: dict[str, Term] = {}
         for unit, amount in parts:
             op, factor = UNITS[unit]
@@ -547,7 +553,7 @@ class Binder:
                 hint = conversion_hint(value, left.type) if isinstance(value, dt.datetime) else ""
                 raise TypeMismatchError(
                     f"{_operand(expression)} is {left.type.value} and cannot be compared with{shown}"
-                    + (hint or f"; pass a {left.type.value} value")
+                    + (hint or f"; pass a value of type {left.type.value}")
                 )
         if left.type is not right.type and left.type in TEMPORAL and right.type in TEMPORAL:
             if left.type is DataType.DATE:

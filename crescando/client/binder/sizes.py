@@ -85,13 +85,16 @@ def checked_size(request: Request, bytes_max: int) -> Request:
     n_bytes = bytes_of_all(chain(request.parameters, *(step.parameters for step in request.then)))
     if n_bytes > bytes_max:
         if request.then:
-            what, mend = "the transaction", "write fewer rows in one, or store large values in pieces"
+            what, mend = (
+                "the transaction",
+                "write fewer rows per transaction, or split large values across rows",
+            )
         elif request.shape.columns:
-            what, mend = "one row", "store large values in pieces"
+            what, mend = "one row", "split large values across rows"
         else:
-            what, mend = "the statement's values", "give shorter lists and texts, in several statements"
+            what, mend = "the statement's values", "split long lists and strings across several statements"
         raise StatementError(
-            f"{what} would be {n_bytes / 2**20:,.0f} MiB long, and {bytes_max >> 20} MiB are sent at "
-            f"most; nothing was sent: {mend}"
+            f"{what} would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "
+            f"nothing was sent: {mend}"
         )
     return request

@@ -205,7 +205,7 @@ def _assignment(binder: Binder, schema: TableSchema, name: str, term: Expr) -> A
     if name in schema.key_columns:
         raise KeyUpdateError(
             f"column {name!r} is part of the key of table {schema.name!r} and cannot be updated; "
-            "delete the row and insert it anew"
+            "delete the row and insert a new one"
         )
     return Assignment(column.id, binder.assignment(column, term))
 

@@ -115,7 +115,10 @@ class Chunks:
         if len(payload) <= CHUNK_BYTES_MAX:
             yield Chunk(len(rows), ranges_of_positions(positions[rows]), payload)
         elif len(rows) == 1:
-            raise StatementError(f"a row takes {len(payload):,} bytes; a row may have {CHUNK_BYTES_MAX:,}")
+            raise StatementError(
+                f"a row takes {len(payload):,} bytes, above the limit of {CHUNK_BYTES_MAX:,}; "
+                "split large values across rows"
+            )
         else:
             for half in (rows[: len(rows) // 2], rows[len(rows) // 2 :]):
                 yield from self._chunks_of(columns, positions, half)
@@ -127,7 +130,7 @@ class Chunks:
             if definition not in self._definitions:
                 names = ", ".join(each.name for each in self._definitions)
                 raise TypeMismatchError(
-                    f"column {definition.name!r} is none of the load's, which are {names}"
+                    f"column {definition.name!r} is not part of the load, whose columns are {names}"
                 )
         completed = []
         for definition in self._definitions:
@@ -135,8 +138,8 @@ class Chunks:
             if column is None:
                 if not self._fills:
                     raise TypeMismatchError(
-                        f"column {definition.name!r} is one of the load's, and the rows do not give it; "
-                        "begin the load with columns=[…] if it is to keep its values"
+                        f"column {definition.name!r} is part of the load but missing from the rows; "
+                        "to leave it unchanged, begin the load with columns=[…]"
                     )
                 column = null_column(definition, taken.n_rows)
             completed.append(column)

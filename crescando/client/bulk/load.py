@@ -1,10 +1,8 @@
-"""Atomic loads: rows that many workers stage, and one commit shows, at one position of the order.
+"""Atomic bulk loads: workers stage rows, and one commit publishes them at one log position.
 
-Rules of the file: a *driver* begins a load and hands its ticket to *workers*, in other sessions and
-processes, who stage partitions of the rows out of sight and hand receipts back. The driver's commit
-names one receipt for each partition; whatever else was staged, by attempts that were repeated, run
-twice or died, is dropped. So each load is shown once and whole, or not at all, whoever fails. What
-makes it so is in the order; here is only what users hold. A worker that is too fast waits (`write`).
+A driver begins a load and passes its ticket to workers, which stage partitions and return receipts. The
+commit names one receipt per partition and discards all other attempts, so failed or duplicated workers
+cannot publish partial or repeated data. This module is the client side of that protocol.
 """
 
 from __future__ import annotations
@@ -49,14 +47,26 @@ OPEN_BYTES_MAX = 32 << 20
 
 
 class Load:
-    """An atomic load, as its driver holds it; made by ``Session.begin_load``.
+    """An atomic bulk load, returned by `Session.begin_load`.
 
-    As a context manager it ends by `abort`, unless it was committed.
+    Staged rows are invisible until `commit`. Leaving a ``with`` block aborts an uncommitted load.
 
     Attributes
     ----------
     ticket : LoadTicket
-        For the workers.
+        The value that workers pass to `Session.stage`.
+
+    Examples
+    --------
+    >>> import crescando
+    >>> with crescando.open() as store:
+    ...     items = store.create_table("items", like={"id": [1]}, primary_key="id")
+    ...     with store.begin_load("items", job="import") as load:
+    ...         with store.stage(load.ticket, partition=0, attempt=0) as part:
+    ...             part.write({"id": [1, 2, 3]})
+    ...             receipt = part.finish()
+    ...         load.commit([receipt]).inserted
+    3
     """
 
     def __init__(self, desk: Desk, ticket: LoadTicket, schema: TableSchema) -> None:
@@ -71,36 +81,42 @@ class Load:
         self._is_over = False
 
     def commit(self, receipts: Iterable[PartReceipt], timeout_s: float | None = None) -> LoadOutcome:
-        """Show the rows of the parts that receipts name, at one position, and end the load.
+        """Publish the staged parts at one log position and end the load.
 
-        May be called again, with the same receipts, if it did not return: what it does, it does once.
+        If the call is interrupted or times out, it is safe to repeat with the same receipts.
 
         Parameters
         ----------
         receipts : iterable of PartReceipt
-            One for each partition.
+            One receipt per partition.
         timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        LoadOutcome
+            The log position and row counts.
 
         Raises
         ------
         StatementError
-            If there are no receipts, two of one partition, or one of another load.
+            If there are no receipts, two for one partition, or one from another load.
         LoadConflictError
-            By the rule ``fail``, if keys are taken; the load has ended, and nothing of it is shown.
+            If keys conflict under the rule ``"fail"``. The load ends and nothing is published.
         LoadGoneError
-            If the load has ended: aborted, its lease over, or taken over by a later one of its job.
+            If the load was aborted, expired, or was superseded by a later load of its job.
         RowsRejectedError
-            If some rows are not shown, since a constraint forbids it, or another load that is about to be
-            shown has reserved their keys. All others are, and the load has ended.
+            If some rows violate a constraint or have keys reserved by another committing load. All other
+            rows are published and the load ends.
         LoadLostError
-            If nobody has some rows any more; nothing is shown.
+            If all replicas of some staged rows have failed. Nothing is published.
         DeadlineError
-            If the time is over first: whether it is shown is to be found out by calling again.
+            If the timeout expires. Call again to learn the outcome.
         """
         return self.commit_nowait(receipts).result(timeout_s)
 
     def commit_nowait(self, receipts: Iterable[PartReceipt]) -> StepsHandle[LoadOutcome]:
-        """Begin a `commit` and give its handle."""
+        """Like `commit`, but return a handle. Wait on it to drive the commit to completion."""
         winners, staged = self._winners(tuple(receipts))
         self._desk.check_usable()
         handle = StepsHandle(self._desk, lambda: self._commit_steps(winners, staged), self._name("commit"))
@@ -109,17 +125,17 @@ class Load:
         return handle
 
     def abort(self, timeout_s: float | None = None) -> None:
-        """End the load: nothing of it is ever shown. One that has ended is left as it is.
+        """Discard the staged rows and end the load. This has no effect if it has already ended.
 
         Raises
         ------
         DeadlineError
-            If the time is over first; may be called again.
+            If the timeout expires. The call can be repeated.
         """
         self.abort_nowait().result(timeout_s)
 
     def abort_nowait(self) -> StepsHandle[None]:
-        """Begin an `abort` and give its handle."""
+        """Like `abort`, but return a handle."""
         handle = StepsHandle(self._desk, self._abort_steps, self._name("abort"))
         handle.begin()
         return handle
@@ -142,7 +158,7 @@ class Load:
             raise error
 
     def renew(self, timeout_s: float | None = None) -> None:
-        """Let the lease begin anew, as workers do while they stage rows.
+        """Restart the lease. Workers do this automatically while they stage rows.
 
         Raises
         ------
@@ -152,7 +168,7 @@ class Load:
         self.renew_nowait().result(timeout_s)
 
     def renew_nowait(self) -> StepsHandle[None]:
-        """Begin to `renew` and give the handle."""
+        """Like `renew`, but return a handle."""
         self._desk.check_usable()
         # What is committed needs no lease.
         future = None if self.ticket.is_committed else self._desk.backend.renew_load(self.ticket.load)
@@ -194,22 +210,22 @@ class Load:
             return (), -1
         if not receipts:
             raise StatementError(
-                "there are no receipts; stage one part at least, an empty one counts, or abort the load"
+                "there are no receipts; stage at least one part, which may be empty, or abort the load"
             )
         known: dict[int, PartReceipt] = {}
         for receipt in receipts:
             if not isinstance(receipt, PartReceipt):
-                raise StatementError(f"a receipt is what finish() gave, not a {type(receipt).__name__}")
+                raise StatementError(f"expected a receipt from finish(), not {type(receipt).__name__}")
             if receipt.load != self.ticket.load:
                 raise StatementError(
-                    f"the receipt of partition {receipt.partition} is one of load {receipt.load}, "
-                    f"not of {self.ticket.load}"
+                    f"the receipt of partition {receipt.partition} belongs to load {receipt.load}, not to "
+                    f"{self.ticket.load}"
                 )
             if receipt.partition in known and known[receipt.partition] != receipt:
                 attempts = sorted((known[receipt.partition].attempt, receipt.attempt))
                 raise StatementError(
-                    f"partition {receipt.partition} has two receipts, of attempts {attempts[0]} and "
-                    f"{attempts[1]}; pass the one that counts"
+                    f"partition {receipt.partition} has two receipts, from attempts {attempts[0]} and "
+                    f"{attempts[1]}; pass only one"
                 )
             known[receipt.partition] = receipt
         winners = tuple(
@@ -300,13 +316,14 @@ class Load:
             return pending
 
 
-BROKEN_OFF = "it was broken off while rows were cut and sent"
+BROKEN_OFF = "it was interrupted while sending rows"
 
 
 class StagedPart:
-    """One attempt at a partition of a load, as its worker holds it; made by ``Session.stage``.
+    """One attempt to stage a partition of a load, returned by `Session.stage`.
 
-    As a context manager it gives up what was not finished in its block: without a receipt it never counts.
+    Call `write` any number of times, then `finish`. Leaving a ``with`` block before `finish` abandons the
+    attempt, and its rows are never published.
     """
 
     def __init__(
@@ -331,29 +348,30 @@ class StagedPart:
         self._receipt: PartReceipt | None = None
 
     def write(self, rows: object, timeout_s: float | None = None, *, nan_is_null: bool | None = None) -> None:
-        """Stage rows, in any form that `Table.insert` takes; waits first, while too much is on its way.
+        """Stage rows, first blocking while too much data is in flight.
 
         Parameters
         ----------
         rows : object
+            Any input that `Table.insert` accepts.
         timeout_s : float, optional
-            Of the wait, if there is one.
+            Seconds to wait. Defaults to the session's timeout.
         nan_is_null : bool, optional
             As for `Table.insert`.
 
         Raises
         ------
         UnknownColumnError, TypeMismatchError
-            If the rows do not fit the load's columns; none of them is taken.
+            If the rows do not match the load's columns. None of them is staged.
         DeadlineError
-            If the cluster does not take in time what was written before. None of the rows is taken:
-            they may be written again.
+            If earlier rows are not accepted in time. None of these rows is staged, so the call can be
+            repeated.
         RowsRejectedError
-            If a constraint fails on a row that was written before; the part cannot be finished.
+            If an earlier row violated a constraint. The part cannot be finished.
         LoadGoneError
             If the load has ended.
         StatementError
-            If the part is finished, or cannot be any more.
+            If the part has finished or failed.
         """
         self._check_open()
         self._keep_alive()
@@ -362,16 +380,16 @@ class StagedPart:
         self._send_some()
 
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
-        """Stage what is left, wait until every row is staged, and give the receipt.
+        """Flush buffered rows, wait until all are staged, and return the receipt.
 
-        May be called again if it did not return: every row is staged once.
+        If the call times out, it is safe to repeat: each row is staged once.
 
         Raises
         ------
         RowsRejectedError
-            If a constraint fails on a row; the part cannot be committed.
+            If a row violates a constraint. The part cannot be committed.
         LoadGoneError, DeadlineError, OperationError
-            As `write`.
+            As for `write`.
         """
         if self._receipt is not None:
             return self._receipt
@@ -401,10 +419,10 @@ class StagedPart:
     ) -> None:
         self._chunks.clear()
         if self._receipt is None and not self._fault:
-            self._fault = "its block was left before finish()"
+            self._fault = "its with block ended before finish()"
 
     def __repr__(self) -> str:
-        state = "finished" if self._receipt is not None else "broken off" if self._fault else "open"
+        state = "finished" if self._receipt is not None else "failed" if self._fault else "open"
         return f"<partition {self.partition} of load {self.ticket.load}, attempt {self.attempt}, {state}>"
 
     def _check_open(self) -> None:
@@ -415,8 +433,8 @@ class StagedPart:
             )
         if self._fault:
             raise StatementError(
-                f"attempt {self.attempt} at partition {self.partition} cannot be finished any more: "
-                f"{self._fault}; stage another attempt"
+                f"attempt {self.attempt} at partition {self.partition} cannot be finished: {self._fault}; "
+                "stage another attempt"
             )
 
     def _keep_alive(self) -> None:
@@ -547,8 +565,8 @@ def _check(
     n_shown += outcome.deleted if ticket.write == "delete" else 0
     if n_shown + n_rejected != n_staged:
         raise InvariantError(
-            f"the commit of load {ticket.load} at {shown.position} has shown {n_shown + n_rejected:,} "
-            f"rows, and its receipts are of {n_staged:,}"
+            f"the commit of load {ticket.load} at {shown.position} reported a row count of "
+            f"{n_shown + n_rejected:,}, but its receipts total {n_staged:,}"
         )
     if not n_rejected:
         return None

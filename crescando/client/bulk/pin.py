@@ -1,9 +1,8 @@
-"""Pinning tables, and reading what is pinned, from any session of any process.
+"""Pinned snapshots, readable from any session or process.
 
-Rules of the file: a pin is ordered once, behind what its session has submitted; who holds what
-is then asked of everybody. A read goes through its part strip by strip: what has come of a strip
-is handed on when all of it has, so that when its holder fails another one goes on with the next
-strip, and no row is missed or comes twice.
+A pin is ordered in the log after its session's earlier operations; the storage processes then report
+which ranges they hold. A read buffers each sub-range until it is complete, so that another replica can
+take over after a failure without missing or repeating rows.
 """
 
 from __future__ import annotations
@@ -79,20 +78,14 @@ TORN_BYTES = 64 << 20
 
 
 class Pinned:
-    """Tables as they are at one position of the order, kept under a lease; made by ``store.pin``.
+    """A leased snapshot of tables at one log position, returned by `Session.pin`.
 
-    Leaving its context closes it.
-
-    Parameters
-    ----------
-    desk : Desk
-    ticket : PinTicket
-    arcs : sequence of PinnedArc
+    Leaving a ``with`` block closes it.
 
     Attributes
     ----------
     ticket : PinTicket
-        All that another session, process or host needs beside a part.
+        Identifies the snapshot to `Session.read_pinned` in any session or process.
     """
 
     def __init__(self, desk: Desk, ticket: PinTicket, arcs: Sequence[PinnedArc]) -> None:
@@ -103,37 +96,38 @@ class Pinned:
 
     @property
     def position(self) -> int:
-        """Everything before it in the one order shows, and nothing after it."""
+        """The snapshot's log position. It includes all earlier writes and no later ones."""
         return self.ticket.position
 
     def parts(self, table: str, n: int | None = None) -> tuple[PinnedPart, ...]:
-        """Give the parts of a table: each row is in exactly one.
+        """Split a table into parts that can be read in parallel. Each row is in exactly one.
 
         Parameters
         ----------
         table : str
+            The name of a pinned table.
         n : int, optional
-            How many there are to be, if there are no more arcs of the ring; by default as many as its
-            size demands.
+            The desired number of parts; there is at least one per key range. By default it depends on the
+            table's size.
 
         Raises
         ------
         UnknownTableError
-            With the nearest name, if it is not pinned.
+            If the table is not in the snapshot.
         SpecError
-            If `n` is no number of parts.
+            If `n` is not a valid number of parts.
         """
         return parts_of(self.ticket, self._arcs, table, n)
 
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
-        """Let the lease last so long from now on: as long as at first, if it is not said.
+        """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
 
-        Whoever reads a part does so by itself, as often as is needed.
+        Reading a part renews the lease automatically.
 
         Raises
         ------
         SnapshotExpiredError
-            If some range is not kept any more by anybody.
+            If some key range is no longer held by any replica.
         """
         lease_s = self.ticket.lease_s if lease_s is None else checked_lease(lease_s)
         renew = Renew(self.ticket.pin, lease_s)
@@ -143,7 +137,7 @@ class Pinned:
             raise SnapshotExpiredError(_reasons(answers))
 
     def close(self, *, timeout_s: float | None = None) -> None:
-        """Let everybody forget it; twice is as good as once."""
+        """Release the snapshot. Closing again has no effect."""
         if not self._is_closed and not self._desk.is_forked:
             self._is_closed = True
             release = Release(self.ticket.pin)
@@ -185,7 +179,7 @@ def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | No
     """Pin tables at one position; see `Session.pin`."""
     desk.check_usable()
     lease_s = checked_lease(lease_s)
-    deadline = _Deadline(desk, timeout_s, "the pin of a snapshot")
+    deadline = _Deadline(desk, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
     catalog = deadline.wait(desk.backend.refresh_catalog())
@@ -244,7 +238,7 @@ def _gather(
             if isinstance(answer, Kept):
                 holdings[process] = answer.holding
             elif isinstance(answer, PinFault) and answer.kind == "over":
-                raise RefusedError(f"the tables are not pinned: {answer.text}")
+                raise RefusedError(f"could not pin the tables: {answer.text}")
             else:
                 faults[process] = answer.text if isinstance(answer, PinFault) else str(answer)
         now_s = time.monotonic()
@@ -253,8 +247,8 @@ def _gather(
         if covered_s is not None and (not asked or now_s > covered_s + STANDINS_S):
             return holdings
         if not deadline.left_s():
-            told = "; ".join(faults.values()) or "nobody answers"
-            raise DeadlineError(f"no holder of some range has told of the pin within the time: {told}")
+            told = "; ".join(faults.values()) or "no storage process responded"
+            raise DeadlineError(f"timed out waiting for a replica of every range to confirm the pin: {told}")
         if asked:
             _is_done(next(iter(asked.values())), PAUSE_S)
         else:
@@ -303,8 +297,8 @@ def read_pinned(
     seconds = checked_timeout(timeout_s, desk.timeout_s)
     if not isinstance(ticket, PinTicket) or not isinstance(part, PinnedPart):
         raise StatementError(
-            "pass the ticket of a pinned snapshot and one of its parts, as pinned.ticket and "
-            "pinned.parts(table) give them; bytes are read by PinTicket.decode and PinnedPart.decode"
+            "pass the ticket of a pinned snapshot and one of its parts, from pinned.ticket and "
+            "pinned.parts(table); decode bytes with PinTicket.decode and PinnedPart.decode"
         )
     schema = ticket.schema(part.table)
     prepared = Prepared(
@@ -372,8 +366,9 @@ class _Reading:
                     continue
                 if is_torn:
                     raise ReadLostError(
-                        f"{self._owners[0]} failed within a strip of more than {TORN_BYTES >> 20} MiB, "
-                        f"of which some was given already ({self._faults[self._owners[0]]}); read it anew"
+                        f"{self._owners[0]} failed after returning part of a sub-range larger than "
+                        f"{TORN_BYTES >> 20} MiB ({self._faults[self._owners[0]]}); "
+                        "discard the rows and read the part again"
                     )
                 self._turn(progress_s)
                 offset, held, held_bytes = 0, [], 0
@@ -381,7 +376,9 @@ class _Reading:
                 continue
             progress_s = time.monotonic()
             if (answer.strip, answer.offset) <= (strip, offset):
-                raise InvariantError(f"{self._owners[0]} answers from before where the read goes on")
+                raise InvariantError(
+                    f"{self._owners[0]} returned rows from before the point at which the read resumed"
+                )
             strip, offset = answer.strip, answer.offset
             if strip < self._part.n_strips:
                 # Its holder works on what comes next while this is used.
@@ -407,7 +404,7 @@ class _Reading:
         left_s = max(0.0, progress_s + self._timeout_s - time.monotonic())
         patience_s = min(left_s, OWNER_S) if len(self._owners) > 1 and not is_torn else left_s
         if not _is_done(asked, patience_s):
-            self._faults[owner] = f"{owner} keeps silent"
+            self._faults[owner] = f"{owner} is not responding"
             return None
         answer = _answer_of(asked)
         if isinstance(answer, Fetched):
@@ -416,7 +413,7 @@ class _Reading:
             self._faults[owner] = str(answer)
             return None
         if not isinstance(answer, PinFault):
-            raise InvariantError(f"{owner} gives {answer!r} for rows")
+            raise InvariantError(f"{owner} returned {answer!r} instead of rows")
         if answer.kind == "read":
             raise ReadFailedError(f"{answer.text} (smallest key {answer.key!r})")
         if answer.kind == "invalid":
@@ -506,7 +503,7 @@ def _ask_all(
         if _is_done(future, end_s - time.monotonic()):
             answers[process] = _answer_of(future)
         else:
-            answers[process] = DeadlineError(f"{process} keeps silent")
+            answers[process] = DeadlineError(f"{process} is not responding")
     return answers
 
 

@@ -1,7 +1,7 @@
-"""What drivers and workers of atomic loads hand to one another: tickets, receipts and outcomes, as values.
+"""The values that the driver and workers of a bulk load exchange.
 
-Rules of the file: a ticket and a receipt travel as bytes, by whatever carries them, and are believed
-only as far as they can be checked; what a load is to be is checked before anything is sent.
+Tickets and receipts are serialised for any channel the application chooses, so they are validated on use.
+A load's arguments are validated before anything is sent.
 """
 
 from __future__ import annotations
@@ -27,24 +27,32 @@ NUMBER_MAX = (1 << 31) - 1
 
 
 class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/2"):
-    """What a worker must know of a load; travels as bytes.
+    """A serialisable description of a load, for its workers.
 
     Attributes
     ----------
     load : LoadId
+        The load's unique identifier.
     table : str
-    table_id, version : int
-        Of the schema that rows must fit.
+        The target table.
+    table_id : int
+        The table's catalog identifier.
+    version : int
+        The schema version that rows must match.
     job : str
+        The job name.
     epoch : int
-        -1 without one; `AT_COMMIT` if that is said by who commits.
-    write, rule : str
+        The job's epoch: -1 if it has none, or ``AT_COMMIT`` if it is supplied at commit.
+    write : str
+        The kind of write; see `Session.begin_load`.
+    rule : str
+        How an insert handles existing keys.
     columns : tuple of str
-        What every row gives.
+        The columns that every row supplies.
     lease_s : float
-        After how long without progress the load ends; workers renew it.
+        Seconds without progress after which the load is aborted.
     is_committed : bool
-        Whether there is nothing to load, since the job has committed this epoch before.
+        Whether the job has already committed this epoch, leaving nothing to stage.
     """
 
     load: LoadId
@@ -60,37 +68,43 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     is_committed: bool = False
 
     def encode(self) -> bytes:
-        """Give the ticket's bytes."""
+        """Serialise the ticket to bytes."""
         return _ENCODER.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> LoadTicket:
-        """Give the ticket that `encode` wrote.
+        """Restore a ticket from the output of `encode`.
 
         Raises
         ------
         StatementError
-            If `data` is none.
+            If `data` is not a valid ticket.
         """
         try:
             return _TICKETS.decode(data)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            raise StatementError(f"these bytes are no ticket of a load: {error}") from None
+            raise StatementError(f"the bytes are not a valid load ticket: {error}") from None
 
 
 class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receipt/1"):
-    """The proof that one attempt at a partition is staged wholly; travels as bytes.
+    """Serialisable proof that one attempt at a partition is completely staged.
 
     Attributes
     ----------
     load : LoadId
-    partition, attempt, n_rows : int
+        The load's identifier.
+    partition : int
+        The partition number.
+    attempt : int
+        The attempt number.
+    n_rows : int
+        The number of staged rows.
     chunks : tuple of bytes
-        The digests of what was staged, in order.
+        The digests of the staged chunks, in order.
     writer : int
-        Who wrote it: two writers of one attempt are never taken for one.
+        Distinguishes two workers that ran the same attempt.
     position : int
-        Where the last of its chunks lies in the order.
+        The log position of the last chunk.
     """
 
     load: LoadId
@@ -102,24 +116,24 @@ class PartReceipt(msgspec.Struct, frozen=True, array_like=True, tag="load-receip
     position: int
 
     def encode(self) -> bytes:
-        """Give the receipt's bytes."""
+        """Serialise the receipt to bytes."""
         return _ENCODER.encode(self)
 
     @classmethod
     def decode(cls, data: bytes) -> PartReceipt:
-        """Give the receipt that `encode` wrote.
+        """Restore a receipt from the output of `encode`.
 
         Raises
         ------
         StatementError
-            If `data` is none.
+            If `data` is not a valid receipt.
         """
         try:
             receipt = _RECEIPTS.decode(data)
         except (msgspec.MsgspecError, ValueError, RecursionError) as error:
-            raise StatementError(f"these bytes are no receipt of a part: {error}") from None
+            raise StatementError(f"the bytes are not a valid part receipt: {error}") from None
         if any(len(digest) != DIGEST_BYTES for digest in receipt.chunks):
-            raise StatementError("these bytes are no receipt of a part: a digest has another length")
+            raise StatementError("the bytes are not a valid part receipt: a digest has the wrong length")
         return receipt
 
 
@@ -129,23 +143,26 @@ _RECEIPTS = msgspec.msgpack.Decoder(PartReceipt)
 
 
 class LoadOutcome(msgspec.Struct, frozen=True):
-    """What a commit did.
+    """The result of `Load.commit`.
 
     Attributes
     ----------
     position : int
-        Where the rows were shown; -1 of a repeat.
+        The log position at which the rows were published, or -1 for a repeat.
     inserted : int
-        Rows that are new.
+        Rows added.
     replaced : int
-        Rows that took the place of an older one.
+        Rows that replaced an existing row.
     kept : int
-        Rows that were not shown since there was one of their key.
-    updated, deleted : int
+        Rows skipped because their key existed.
+    updated : int
+        Rows updated.
+    deleted : int
+        Rows deleted.
     missing : int
-        Rows of an update or delete whose key there was not.
+        Rows of an update or delete whose key was not found.
     is_repeat : bool
-        Whether nothing was done, since the job has committed the epoch before.
+        Whether nothing was done because the job had already committed this epoch.
     """
 
     position: int
@@ -182,13 +199,13 @@ def begin_of(
         _check_epoch(epoch)
     _check_job(job)
     if write not in get_args(LoadWriteName):
-        raise StatementError(f"write is one of {', '.join(get_args(LoadWriteName))}, not {write!r}")
+        raise StatementError(f"write must be one of {', '.join(get_args(LoadWriteName))}, not {write!r}")
     if rule not in get_args(LoadRuleName):
-        raise StatementError(f"rule is one of {', '.join(get_args(LoadRuleName))}, not {rule!r}")
+        raise StatementError(f"rule must be one of {', '.join(get_args(LoadRuleName))}, not {rule!r}")
     if write != "insert" and rule != "fail":
-        raise StatementError(f"a rule goes with write='insert' only; write={write!r} has none")
+        raise StatementError(f"rule applies only to write='insert'; omit it for write={write!r}")
     if isinstance(lease_s, bool) or not isinstance(lease_s, (int, float)) or not 0 < lease_s <= LEASE_S_MAX:
-        raise StatementError(f"lease_s must lie between 0 and {LEASE_S_MAX:.0f}, not {lease_s!r}")
+        raise StatementError(f"lease_s must be between 0 and {LEASE_S_MAX:.0f}, not {lease_s!r}")
     if write not in ("insert", "overwrite") and not schema.primary_key:
         raise StatementError(f"table {schema.name!r} has no primary key to {write} by")
     names = _columns_of(schema, write, columns)
@@ -212,7 +229,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
     if columns is None:
         return tuple(name for name in schema.column_names if write != "delete" or name in keys)
     if isinstance(columns, str):
-        raise StatementError(f"columns is a list of names, not {columns!r}")
+        raise StatementError(f"columns must be a list of names, not {columns!r}")
     given = list(columns)
     for name in given:
         schema.column(name)
@@ -238,12 +255,13 @@ def named(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
         If it did not.
     """
     if not isinstance(ticket, LoadTicket):
-        raise StatementError(f"a ticket is what load.ticket gives, not a {type(ticket).__name__}")
+        raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     if job is None and epoch is None:
         return ticket
     if ticket.epoch != AT_COMMIT:
         raise StatementError(
-            f"the load is one of job {ticket.job!r}; only one begun with AT_COMMIT is named later"
+            f"the load already belongs to job {ticket.job!r}; "
+            "pass job and epoch only for a load begun with AT_COMMIT"
         )
     _check_job(job)
     _check_epoch(epoch)
@@ -252,14 +270,14 @@ def named(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
 
 def _check_job(job: object) -> None:
     if not isinstance(job, str) or not 0 < len(job) <= JOB_CHARACTERS_MAX:
-        raise StatementError(f"job is a name of 1 to {JOB_CHARACTERS_MAX} characters, not {job!r}")
+        raise StatementError(f"job must be a name of 1 to {JOB_CHARACTERS_MAX} characters, not {job!r}")
 
 
 def _check_epoch(epoch: object) -> None:
     if epoch is None:
         return
     if isinstance(epoch, bool) or not isinstance(epoch, int) or epoch < 0:
-        raise StatementError(f"epoch is a whole number from 0 on, or None, not {epoch!r}")
+        raise StatementError(f"epoch must be a non-negative integer or None, not {epoch!r}")
     if epoch >= 1 << 63:
         raise StatementError(f"epoch must be below 2**63, not {epoch!r}")
 
@@ -273,13 +291,15 @@ def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt
         Naming the argument and the mend.
     """
     if not isinstance(ticket, LoadTicket):
-        raise StatementError(f"a ticket is what load.ticket gives, not a {type(ticket).__name__}")
+        raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     for name, value, most in (("partition", partition, PARTITION_MAX), ("attempt", attempt, NUMBER_MAX)):
         if isinstance(value, bool) or not isinstance(value, int) or not 0 <= value <= most:
-            raise StatementError(f"{name} is a whole number from 0 to {most}, not {value!r}")
+            raise StatementError(f"{name} must be an integer from 0 to {most}, not {value!r}")
     if ticket.is_committed:
         raise StatementError(
             f"{LOAD_REPEAT}: job {ticket.job!r} has nothing to stage; see ticket.is_committed"
         )
     if schema.id != ticket.table_id:
-        raise StatementError(f"table {ticket.table!r} was dropped and made anew since the load began")
+        raise StatementError(
+            f"table {ticket.table!r} was dropped and recreated after the load began; begin a new load"
+        )

@@ -1,10 +1,4 @@
-"""The answer of a read: columns of one position, in the form the caller likes.
-
-Rules of the file: an answer is immutable and complete; converting it never
-talks to the store. NULL is None in rows, a masked entry in NumPy, NA in pandas
-and null in Arrow; NaN stays NaN in all of them. A ``timestamp`` comes back in UTC,
-a ``timestamp_ntz`` without a zone.
-"""
+"""Read results and their conversion to Python, NumPy, pandas, Polars and Arrow."""
 
 from __future__ import annotations
 
@@ -18,7 +12,7 @@ from numpy.typing import NDArray
 
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column
-from crescando.errors import UnknownColumnError
+from crescando.errors import UnknownColumnError, counted
 from crescando.protocol.result_block import Piece
 from crescando.schema import DataType
 from crescando.types import Position
@@ -34,17 +28,19 @@ HTML_COLUMNS, HTML_WIDTH = 40, 80
 
 
 class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
-    """The rows of one read, at one position of the global order.
+    """The complete, immutable result of a read.
 
-    Rows of a read without ``order_by`` come in no particular order.
+    Row order is unspecified without ``order_by``. Conversions never contact the store. NULL becomes None
+    in Python, a masked entry in NumPy, a missing value in pandas and null in Arrow; NaN stays NaN. A
+    ``timestamp`` is returned in UTC, and a ``timestamp_ntz`` without a time zone.
 
     Attributes
     ----------
     position : Position
-        Everything before it shows in the answer.
+        The result reflects all writes before this log position.
     latest : Position
-        Nothing after it shows; another than `position` only of a basic read, of which each storage
-        process answers its part at a position of its own.
+        The result reflects no write after this log position. It differs from `position` only with
+        ``isolation="basic"``, where each storage process answers at its own position.
     """
 
     position: Position
@@ -55,13 +51,13 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     def of(
         position: Position, names: tuple[str, ...], columns: Sequence[Column], latest: Position | None = None
     ) -> Answer:
-        """Give columns of equal length, one per name, as an answer."""
+        """Build an answer from columns of equal length, one per name."""
         piece = Piece.of((), names, tuple(columns))
         return Answer(position, position if latest is None else latest, piece)
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The columns' names."""
+        """The column names."""
         return self._piece.block.names
 
     def __len__(self) -> int:
@@ -73,23 +69,23 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     @property
     def types(self) -> tuple[DataType, ...]:
-        """The columns' types."""
+        """The column types."""
         return tuple(column.type for column in self._columns)
 
     def column(self, name: str) -> list[Any]:
-        """Give one column's values as Python values.
+        """Return one column as Python values.
 
         Raises
         ------
         UnknownColumnError
-            With the nearest name.
+            If the result has no such column.
         """
         if name not in self.names:
             raise UnknownColumnError(name, "answer", self.names)
         return python_values(self._columns[self.names.index(name)])
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """Give the rows as tuples of None, bool, int, float, Decimal, str, date and datetime."""
+        """Return the rows as tuples of Python values."""
         piece = self._piece
         return piece.block.rows(piece.start, piece.stop)
 
@@ -97,29 +93,28 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         return iter(self.rows())
 
     def dicts(self) -> list[dict[str, Any]]:
-        """Give the rows as dicts."""
+        """Return the rows as dicts keyed by column name."""
         return [dict(zip(self.names, row, strict=True)) for row in self.rows()]
 
     def to_numpy(self) -> dict[str, NDArray[Any]]:
-        """Give the columns as arrays of shape (n,), owned by the caller.
+        """Return the columns as one-dimensional arrays that the caller owns.
 
         Returns
         -------
         dict of str to ndarray
-            bool, int and float columns in their own dtype, strings and decimals as
-            objects, dates as ``datetime64[D]``, timestamps as ``datetime64[us]`` (UTC).
-            A column with NULL is a masked array of that dtype.
+            Boolean, integer and float columns keep their dtype. Strings and decimals are objects, dates
+            ``datetime64[D]`` and timestamps ``datetime64[us]`` (UTC). A column that contains NULL is a
+            masked array.
         """
         return {name: _numpy(column) for name, column in zip(self.names, self._columns, strict=True)}
 
     def to_pandas(self) -> Any:
-        """Give a pandas DataFrame.
+        """Return a pandas DataFrame.
 
-        Columns without NULL have plain dtypes, those with NULL the nullable
-        ones (``Int64``, ``boolean``, ``Float64``, …), so that NULL and NaN stay
-        apart. Texts are ``str``, before pandas 3 objects. Decimals and dates are
-        objects (`decimal.Decimal`, `datetime.date`), timestamps
-        ``datetime64[us, UTC]``, or ``datetime64[us]`` for ``timestamp_ntz``.
+        Columns that contain NULL use nullable dtypes such as ``Int64`` and ``Float64``, which keep NULL
+        distinct from NaN; others use plain dtypes. Strings are ``str`` (``object`` before pandas 3).
+        Decimals and dates are Python objects. Timestamps are ``datetime64[us, UTC]``, or
+        ``datetime64[us]`` for ``timestamp_ntz``.
 
         Raises
         ------
@@ -168,9 +163,9 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         body = "".join(_html_row("td", row) for row in zip(*columns, strict=True))
         summary = self._summary()
         if len(self) > ROWS_SHOWN:
-            summary += f"; {len(self) - ROWS_SHOWN} rows not shown"
+            summary += f"; {counted(len(self) - ROWS_SHOWN, 'row')} not shown"
         if len(self.names) > HTML_COLUMNS:
-            summary += f"; {len(self.names) - HTML_COLUMNS} columns not shown"
+            summary += f"; {counted(len(self.names) - HTML_COLUMNS, 'column')} not shown"
         # The classes keep notebooks from typesetting values with dollar signs as formulas.
         return (
             f'<table class="tex2jax_ignore mathjax_ignore"><thead>{head}</thead><tbody>{body}</tbody></table>'
@@ -179,7 +174,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     def _summary(self) -> str:
         upto = f" to {self.latest}" if self.latest != self.position else ""
-        return f"{len(self)} rows at position {self.position}{upto}"
+        return f"{counted(len(self), 'row')} at position {self.position}{upto}"
 
 
 def _html_row(tag: str, values: Sequence[object]) -> str:

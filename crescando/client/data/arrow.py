@@ -77,11 +77,11 @@ def _from_temporal(pa: Any, array: Any, definition: ColumnDef, valid: Mask | Non
     kind, target = array.type, definition.type
     has_zone = getattr(kind, "tz", None) is not None
     if target is DataType.TIMESTAMP and not has_zone:
-        raise _mismatch(definition, f"naive {kind}", "give it a zone, in pandas with .dt.tz_localize('UTC')")
+        raise _mismatch(definition, f"naive {kind}", "add a time zone, in pandas with .dt.tz_localize('UTC')")
     if target is DataType.TIMESTAMP_NTZ and has_zone:
         raise _mismatch(definition, kind, "remove the zone, in pandas with .dt.tz_localize(None)")
     if target is DataType.DATE and has_zone:
-        raise _mismatch(definition, kind, "take the day, in pandas with .dt.date")
+        raise _mismatch(definition, kind, "extract the date, in pandas with .dt.date")
     unit = "D" if pa.types.is_date32(kind) else getattr(kind, "unit", "ms")
     ticks = _filled(pa, array.view(pa.int32() if unit == "D" else pa.int64())).astype(np.int64, copy=False)
     # NumPy would read the smallest int64 as NaT; its successor is rejected like any value out of range.

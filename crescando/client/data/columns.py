@@ -148,8 +148,8 @@ def _narrowed(wide: NDArray[Any], definition: ColumnDef, valid: Mask | None = No
 def _out_of_range(definition: ColumnDef, row: int, value: object) -> TypeMismatchError:
     low, high = INTEGER_RANGE[definition.type]
     return TypeMismatchError(
-        f"column {definition.name!r}, row {row}: {value} is out of range for {definition.type.value}, "
-        f"which ends at {low} and {high}"
+        f"column {definition.name!r}, row {row}: {value} is out of range for {definition.type.value} ({low} "
+        f"to {high})"
     )
 
 
@@ -266,7 +266,7 @@ def _stored(
     elif kind == "S":
         fix = "; decode bytes with np.char.decode(values)"
         if target is DataType.BYTES:
-            fix = "; it does not keep zero bytes at the end, so pass a list"
+            fix = "; this dtype drops trailing zero bytes, so pass a list"
     raise TypeMismatchError(
         f"column {definition.name!r} is {target.value} and cannot take {values.dtype}{fix}"
     )

@@ -54,9 +54,9 @@ _SUBSTITUTES: tuple[tuple[type, str], ...] = (
     (dt.time, "use a datetime with a zone, or an int"),
     (dt.timedelta, "store a number of seconds; in an expression, write INTERVAL ? SECOND or date_add()"),
     (complex, "use two float columns"),
-    (list, "a list is a value only in isin() and IN"),
-    (tuple, "a tuple is a value only in isin() and IN"),
-    (set, "a set is a value only in isin()"),
+    (list, "a list is allowed only in isin() and IN"),
+    (tuple, "a tuple is allowed only in isin() and IN"),
+    (set, "a set is allowed only in isin()"),
     (dict, "use one column per key"),
 )
 
@@ -130,7 +130,7 @@ def normalise(value: object) -> Constant:
         If no column type takes such a value. The message names the substitute.
     """
     if type(value) is int and value.bit_length() > INTEGER_BITS_MAX:
-        raise TypeMismatchError(f"an integer of {value.bit_length()} bits is beyond every column type")
+        raise TypeMismatchError(f"an integer of {value.bit_length()} bits is too large for any column type")
     if value is None or type(value) in (int, str, bool, float):
         return value  # type: ignore[return-value]
     if isinstance(value, decimal.Decimal):
@@ -161,18 +161,18 @@ def normalise(value: object) -> Constant:
         return normalise(value[()])
     for kind, fix in _SUBSTITUTES:
         if isinstance(value, kind):
-            raise TypeMismatchError(f"a {type(value).__name__} is not a value of any column type; {fix}")
+            raise TypeMismatchError(f"values of type {type(value).__name__} are not supported; {fix}")
     raise TypeMismatchError(
-        f"a {type(value).__name__} is not a value of any column type; "
-        "use None, bool, int, float, Decimal, str, bytes, UUID, date, or datetime with a zone or without"
+        f"values of type {type(value).__name__} are not supported; "
+        "use None, bool, int, float, Decimal, str, bytes, UUID, date or datetime"
     )
 
 
 def _finite(value: decimal.Decimal) -> decimal.Decimal:
     if not value.is_finite():
-        raise TypeMismatchError(f"{value!r} is not a number of digits; use float({str(value)!r})")
+        raise TypeMismatchError(f"{value!r} is not a finite decimal; use float({str(value)!r})")
     if abs(value.adjusted()) > DIGITS_READ_MAX or len(value.as_tuple().digits) > DIGITS_READ_MAX:
-        raise TypeMismatchError("a Decimal of thousands of digits is beyond every column type")
+        raise TypeMismatchError("a Decimal with thousands of digits does not fit any column type")
     # Rebuilt, so that a subclass with rules of its own goes no further.
     return decimal.Decimal(value)
 
@@ -209,14 +209,16 @@ def _numpy_scalar(value: np.generic) -> object:
         return _numpy_datetime(value)
     if isinstance(value, np.timedelta64):
         raise TypeMismatchError(
-            "a timedelta64 is not a value of any column type; divide it by np.timedelta64(1, 's')"
+            "values of type timedelta64 are not supported; divide by np.timedelta64(1, 's')"
         )
     # item() returns extended-precision scalars unchanged.
     if isinstance(value, np.complexfloating):
         return complex(value)
     if isinstance(value, np.longdouble):
         if float(value) != value and not np.isnan(value):
-            raise TypeMismatchError(f"{value!r} has no exact form as float64; pass float(value) to round it")
+            raise TypeMismatchError(
+                f"{value!r} has no exact representation as float64; pass float(value) to round it"
+            )
         return float(value)
     return value.item()
 
@@ -327,7 +329,7 @@ def _refuse_surrogates(value: str) -> None:
         value.encode()
     except UnicodeEncodeError as error:
         raise TypeMismatchError(
-            f"text with a lone surrogate at offset {error.start} is not Unicode"
+            f"the string is not valid Unicode: it has a lone surrogate at offset {error.start}"
         ) from error
 
 
@@ -344,7 +346,7 @@ def parse_date(text: str) -> dt.date:
             return dt.date.fromisoformat(text)
         except ValueError:
             pass  # A day that does not exist is told below, like any other malformed text.
-    raise TypeMismatchError(f"the text {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
+    raise TypeMismatchError(f"the string {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
 
 
 def parse_datetime(text: str) -> dt.datetime:
@@ -364,7 +366,7 @@ def parse_datetime(text: str) -> dt.datetime:
         except (ValueError, OverflowError):
             pass  # Reported below.
     raise TypeMismatchError(
-        f"the text {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime"
+        f"the string {text!r} is not a timestamp; write 2013-07-04T18:00:00Z or pass a datetime"
     )
 
 
@@ -415,9 +417,7 @@ def fit(value: Constant, kind: DataType) -> Scalar:
             low, high = INTEGER_RANGE[kind]
             if low <= value <= high:
                 return value
-            raise TypeMismatchError(
-                f"{value} is out of range for {kind.value}, which ends at {low} and {high}"
-            )
+            raise TypeMismatchError(f"{value} is out of range for {kind.value} ({low} to {high})")
         if kind.is_float:
             return whole_as_float(value, kind)
     own = type_of(value)
@@ -451,7 +451,7 @@ def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
         return int(value)
     if kind.is_float and float(value) == value:
         return float(value)
-    what = "whole number" if kind.is_integer else "exact form"
+    what = "integer representation" if kind.is_integer else "exact representation"
     raise TypeMismatchError(
         f"{value} has no {what} as {kind.value}; round it with {'int' if kind.is_integer else 'float'}(value)"
     )
@@ -473,7 +473,7 @@ def whole_as_float(value: int, kind: DataType) -> float:
         stored = float(np.float32(wide)) if kind is DataType.FLOAT32 else wide
     if np.isinf(stored) or int(stored) != value:
         raise TypeMismatchError(
-            f"the integer {value} has no exact form as {kind.value}; pass float(value) to round it"
+            f"the integer {value} has no exact representation as {kind.value}; pass float(value) to round it"
         )
     return stored
 
@@ -501,7 +501,7 @@ _NAMES: dict[type, str] = {
 def conversion_hint(value: Constant, kind: DataType) -> str:
     """Return the end of an error message: how to convert `value` to `kind`, or an empty string."""
     if isinstance(value, dt.datetime) and kind is DataType.TIMESTAMP:
-        return "; give it a zone, for example value.replace(tzinfo=datetime.timezone.utc)"
+        return "; add a time zone, for example with value.replace(tzinfo=datetime.timezone.utc)"
     if isinstance(value, dt.date) and kind is DataType.TIMESTAMP_NTZ:
         return "; pass a datetime without a zone"
     if isinstance(value, bytes) and kind is DataType.STRING:

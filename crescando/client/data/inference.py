@@ -1,10 +1,4 @@
-"""A table's schema from data that is there already.
-
-Rules of the file: a type is taken from the data's own dtype, never from the
-look of its values; what has no dtype (lists, object arrays) is judged by the
-Python types in it. Unsigned integers get the next wider signed type. Keys are
-not nullable, everything else is.
-"""
+"""Schema inference from existing data."""
 
 from __future__ import annotations
 
@@ -59,34 +53,39 @@ def schema_from(
     primary_key: str | Sequence[str] = (),
     partition: Partition | None = None,
 ) -> TableSchema:
-    """Give the schema of a table that can hold a frame's rows.
+    """Infer a `TableSchema` from a DataFrame or sample rows.
+
+    Column types follow the data's dtypes, or the Python types in lists and object arrays; strings are
+    never parsed. Unsigned integers map to the next wider signed type. Key columns are NOT NULL, and all
+    others are nullable.
 
     Parameters
     ----------
     name : str
-        Of the table.
+        The table name.
     frame : object
-        A pandas, Polars or Spark DataFrame, Arrow table or stream, structured array, dict of
+        A pandas, Polars or Spark DataFrame, an Arrow table or stream, a structured array, a dict of
         columns, or dict rows. Only the schema of a stream is read; other iterators are rejected.
     partition_key : str, optional
-        The first column of the primary key if not given.
-    primary_key : str or sequence of str
-        Empty for a table whose rows have no key of their own.
+        The column that determines where a row is stored. Defaults to the first primary key column.
+    primary_key : str or sequence of str, optional
+        The columns that identify a row. Omit it for a table without a unique key.
     partition : HashPartition or RangePartition, optional
-        Hash if not given.
+        The partition function. Defaults to hash partitioning.
 
     Raises
     ------
     SpecError
-        If the schema is not valid; the text names the mend.
+        If the resulting schema is invalid.
     TypeMismatchError
-        If a column's type cannot be told, or has no equal here.
+        If a column's type cannot be inferred or is not supported.
     """
     keys = (primary_key,) if isinstance(primary_key, str) else tuple(primary_key)
     if partition_key is None:
         if not keys:
             raise SpecError(
-                "name the partition key: partition_key='…' (or a primary key, whose first column serves)"
+                "the table needs a partition key; pass partition_key='…', or primary_key='…' to use its "
+                "first column"
             )
         partition_key = keys[0]
     raw = sample_columns(frame)

@@ -1,11 +1,12 @@
 """User data as typed columns of a table: the entry point of inserts, upserts and bulk loads.
 
 The columns never share memory with the input, so the caller may change it once the call returns.
-``docs/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
+``docs/guides/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
 """
 
 from __future__ import annotations
 
+import re
 from dataclasses import dataclass
 
 import numpy as np
@@ -14,8 +15,10 @@ from crescando.client.data.arrow import column_from_arrow
 from crescando.client.data.columns import column_from_array, column_from_list
 from crescando.client.data.sources import normalise_column, split_columns
 from crescando.engine.statement.shape import Column
-from crescando.errors import TypeMismatchError
+from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.schema import ColumnDef, TableSchema
+
+_ITERTUPLES = "if the rows come from itertuples(), call it with index=False, name=None"
 
 
 @dataclass(frozen=True, slots=True)
@@ -64,15 +67,19 @@ def take_in(
         lengths, or an object that is none of the forms; naming column and row.
     """
     raw = split_columns(rows, schema, fills_missing=fills_missing)
+    names = schema.column_names
     for name in raw:
-        schema.column(name)
+        if name not in names:
+            # itertuples() adds the index, and renames columns that are not identifiers to _1, _2, ...
+            hint = _ITERTUPLES if re.fullmatch(r"_[0-9]+|Index", name) else ""
+            raise UnknownColumnError(name, schema.name, names, hint)
     required = schema.key_columns
     if fills_missing:
         required |= {column.name for column in schema.columns if not column.nullable}
-    missing = [name for name in schema.column_names if name in required and name not in raw]
+    missing = [name for name in names if name in required and name not in raw]
     if missing:
         raise TypeMismatchError(
-            f"column {missing[0]!r} of table {schema.name!r} is not nullable and not given"
+            f"column {missing[0]!r} of table {schema.name!r} is not nullable and is missing from the rows"
         )
     definitions = tuple(column for column in schema.columns if column.name in raw)
     columns = tuple(_typed(raw[definition.name], definition, nan_is_null) for definition in definitions)
@@ -96,8 +103,8 @@ def _check_lengths(definitions: tuple[ColumnDef, ...], columns: tuple[Column, ..
     for definition, column in zip(definitions, columns, strict=True):
         if len(column) != len(columns[0]):
             raise TypeMismatchError(
-                f"column {definition.name!r} has {len(column)} values and "
-                f"column {definitions[0].name!r} has {len(columns[0])}"
+                f"column {definition.name!r} has {counted(len(column), 'value')} and column "
+                f"{definitions[0].name!r} has {len(columns[0])}; pass columns of equal length"
             )
 
 

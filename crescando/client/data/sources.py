@@ -15,7 +15,7 @@ from typing import Any
 
 import numpy as np
 
-from crescando.errors import TypeMismatchError
+from crescando.errors import TypeMismatchError, counted
 from crescando.schema import TableSchema
 
 _SCALARS = (int, str, float, bytes, bytearray, memoryview, Mapping)
@@ -43,16 +43,20 @@ def split_columns(
     if isinstance(rows, Mapping):
         return _split_mapping(rows)
     if isinstance(rows, (list, tuple)):
-        is_one_row = isinstance(rows, tuple) and rows and not isinstance(rows[0], (Mapping, tuple, list))
+        is_one_row = isinstance(rows, tuple) and rows and not _is_row(rows[0])
         return _split_rows([rows] if is_one_row else rows, schema, fills_missing)
     if isinstance(rows, np.ndarray):
         if rows.dtype.names is None:
             raise TypeMismatchError(
-                f"an array of {rows.dtype} names no columns; pass a structured array or a dict of arrays"
+                f"an array of {rows.dtype} has no column names; pass a structured array or a dict of arrays"
             )
         return {name: rows[name] for name in rows.dtype.names}
     if _is_from(rows, "pandas", "DataFrame"):
         return _split_pandas(rows, schema)
+    if _is_from(rows, "pandas", "Series") and len(rows) and not any(map(_is_row, rows)):
+        raise TypeMismatchError(
+            "rows cannot be a Series of values; use .to_dict() for one row, or .to_frame() for one column"
+        )
     if _is_from(rows, "polars", "DataFrame"):
         return {series.name: series for series in rows.get_columns()}
     if _speaks_arrow(rows):
@@ -64,8 +68,8 @@ def split_columns(
         return _unique(zip(table.column_names, table.columns, strict=True))
     if isinstance(rows, (str, bytes)) or not isinstance(rows, Iterable):
         raise TypeMismatchError(
-            f"rows cannot be a {type(rows).__name__}; pass dicts, tuples, a dict of columns, "
-            "a structured array, a DataFrame or an Arrow table"
+            f"rows cannot be of type {type(rows).__name__}; "
+            "pass dicts, tuples, a dict of columns, a structured array, a DataFrame or an Arrow table"
         )
     return _split_rows(
         (_captured(row, index, schema) for index, row in enumerate(rows)), schema, fills_missing
@@ -114,7 +118,7 @@ def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:
         return values
     if isinstance(values, np.ndarray):
         if values.ndim != 1:
-            raise TypeMismatchError(f"column {name!r} takes one dimension, not {values.ndim}")
+            raise TypeMismatchError(f"column {name!r} must have one dimension, not {values.ndim}")
         return values.tolist() if values.dtype == object else values
     if _is_from(values, "pandas", "DataFrame"):
         raise TypeMismatchError(f"column {name!r} is a DataFrame; pass one of its columns")
@@ -150,6 +154,10 @@ def _split_mapping(rows: Mapping[Any, object]) -> Mapping[str, object]:
     return rows
 
 
+def _is_row(value: object) -> bool:
+    return isinstance(value, (Mapping, tuple, list))
+
+
 def _is_columnar(value: object) -> bool:
     return hasattr(value, "__len__") and not isinstance(value, _SCALARS) and getattr(value, "ndim", 1) > 0
 
@@ -170,11 +178,11 @@ def _split_rows(
         missing = next(name for name in names if name not in row)
         if not fills_missing:
             raise TypeMismatchError(
-                f"row {index} does not name column {missing!r}, which other rows do; "
-                "give None for NULL, or upsert rows of different columns one after another"
+                f"row {index} omits column {missing!r}, which other rows have; "
+                "pass None for NULL, or upsert rows with different columns in separate calls"
             )
         if schema is not None and missing in schema.column_names and not schema.column(missing).nullable:
-            raise TypeMismatchError(f"column {missing!r} is not nullable; row {index} does not give it")
+            raise TypeMismatchError(f"column {missing!r} is not nullable; row {index} omits it")
     return {name: [row.get(name) for row in rows] for name in names}
 
 
@@ -184,18 +192,21 @@ def _named(row: Any, index: int, schema: TableSchema | None) -> dict[str, Any]:
         return dict(row)
     if not isinstance(row, (tuple, list)):
         raise TypeMismatchError(
-            f"row {index} is a {type(row).__name__}, not a dict or tuple; pass rows, or one frame per call"
+            f"row {index} has type {type(row).__name__}, not dict or tuple; pass rows, or one frame per call"
         )
     # Named tuples and Spark rows match by name, because their order need not be the table's.
     fields = getattr(row, "_fields", None) or getattr(row, "__fields__", None)
     if fields:
         return _unique(zip(fields, row, strict=True))
     if schema is None:
-        raise TypeMismatchError(f"row {index} is a {type(row).__name__}, which names no columns; pass dicts")
+        raise TypeMismatchError(
+            f"row {index} is a {type(row).__name__}, which has no column names; pass dicts"
+        )
     if len(row) != len(schema.columns):
         raise TypeMismatchError(
-            f"row {index} is a {type(row).__name__} of {len(row)} values and table {schema.name!r} has "
-            f"{len(schema.columns)} columns; pass one value per column, or a dict"
+            f"row {index} is a {type(row).__name__} of {counted(len(row), 'value')} and table "
+            f"{schema.name!r} has {counted(len(schema.columns), 'column')}; "
+            "pass one value per column, or a dict"
         )
     return {column.name: value for column, value in zip(schema.columns, row, strict=True)}
 
@@ -235,7 +246,7 @@ def _unique(pairs: Iterable[tuple[Any, object]]) -> dict[str, Any]:
 def _check_names(names: Iterable[object]) -> None:
     for name in names:
         if not isinstance(name, str):
-            raise TypeMismatchError(f"a column name is a str, not {name!r}; rename the column")
+            raise TypeMismatchError(f"a column name must be a str, not {name!r}; rename the column")
 
 
 def _from_pandas(values: Any, keeps_nan: bool) -> Any:

@@ -165,8 +165,8 @@ class Desk:
         """
         if _process.generation != self._generation:
             raise ClosedError(
-                "this process was forked from the one that opened the store; "
-                "handles do not survive a fork: open a store of its own here"
+                "a store and its handles cannot be used in a forked process; "
+                "open a new store or connection after the fork"
             )
 
     def refuse_new_work(self) -> bool:
@@ -496,5 +496,5 @@ def _changed_twice() -> Iterator[None]:
     try:
         yield
     except SchemaChanged as error:
-        text = f"the table changed twice while the operation was on its way: {error}"
+        text = f"the table changed twice while the operation was in flight: {error}"
         raise RefusedError(text) from error

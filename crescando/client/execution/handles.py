@@ -1,8 +1,7 @@
-"""Handles: what a caller holds of an operation that is on its way.
+"""Handles of submitted operations.
 
-Rules of the file: every handle can be waited for, polled and awaited; each
-wait has a deadline and can be repeated. *Stable* means that every correct
-replica has the operation; the *result* means that it is executed.
+A handle can be polled, waited for or awaited. Every wait has a timeout and can be repeated. An operation
+is *stable* once every live replica has received it, and has a *result* once executed.
 """
 
 from __future__ import annotations
@@ -42,23 +41,23 @@ class _Handle(Generic[T]):
         raise NotImplementedError
 
     def done(self) -> bool:
-        """Say whether the result is known, so that `result` does not wait."""
+        """Return whether the operation has completed, so that `result` will not block."""
         raise NotImplementedError
 
     def result(self, timeout_s: float | None = None) -> T:
-        """Wait for the result.
+        """Block until the operation completes and return its result.
 
         Parameters
         ----------
         timeout_s : float, optional
-            The session's default if not given; 30 s unless it was opened otherwise.
+            Seconds to wait. Defaults to the session's timeout.
 
         Raises
         ------
         DeadlineError
-            If the time is over first; the operation goes on.
+            If the timeout expires. The operation continues, and the wait can be repeated.
         OperationError
-            As the operation failed; its `applied` says what it did.
+            If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
@@ -66,7 +65,7 @@ class _Handle(Generic[T]):
         return wait(self._steps(), seconds, what=self._name())
 
     async def wait(self, timeout_s: float | None = None) -> T:
-        """Await the result; the twin of `result` for event loops."""
+        """Like `result`, but awaitable."""
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         return await Awaited(wait_async(self._steps(), seconds, what=self._name))
@@ -79,7 +78,7 @@ class _Handle(Generic[T]):
 
 
 class ControlHandle(_Handle[T]):
-    """A change of the catalog, or a question about it, on its way."""
+    """A pending catalog or control request. Call `result` or await the handle."""
 
     __slots__ = ("_desk", "_finish", "_future", "_what")
 
@@ -138,7 +137,7 @@ class StepsHandle(_Handle[T]):
 
 
 class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
-    """A read on its way."""
+    """A submitted read. Call `result` or await the handle."""
 
     _desk: Desk
     _finish: Callable[[ReadOutcome], T]
@@ -146,7 +145,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
 
     @property
     def number(self) -> int:
-        """The session's sequence number of the operation."""
+        """The operation's sequence number in its session."""
         return self._flight.number
 
     def result(self, timeout_s: float | None = None) -> T:
@@ -177,21 +176,14 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return (yield from wait_async(self._steps(), left_s, what=self._name))
 
     def cancel(self) -> None:
-        """Wait for the result no more: unless it is known, `result` raises `ReadCancelledError`.
+        """Cancel the read. Unless it has completed, `result` then raises `ReadCancelledError`.
 
-        Storage processes do not begin the read any more, and leave it at the next
-        block if they are at it. A read has no effect, so nothing else is changed.
+        Storage processes skip the read, or stop it at the next block if it has started.
         """
         self._flight.cancel()
 
     def only_result(self, timeout_s: float | None = None) -> T:
-        """Wait for the result where nobody can wait again: the read is cancelled when the time is over.
-
-        Raises
-        ------
-        DeadlineError, OperationError
-            As `result`.
-        """
+        """Like `result`, but cancel the read if the timeout expires."""
         try:
             return self.result(timeout_s)
         except DeadlineError:
@@ -237,12 +229,14 @@ class _Durable(_Handle[T]):
             raise
 
     def stable(self, timeout_s: float | None = None) -> None:
-        """Wait until every correct replica has the write, executed or not.
+        """Block until every live replica has received the write, which may not yet be executed.
 
         Raises
         ------
-        DeadlineError, RefusedError, LostError
-            If the time is over first, or the write will never be stable.
+        DeadlineError
+            If the timeout expires.
+        RefusedError, LostError
+            If the write will never become stable.
         """
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
@@ -250,14 +244,18 @@ class _Durable(_Handle[T]):
         wait(self._raising_to_caller(self._stable_steps()), seconds, what=self._name())
 
     async def wait_stable(self, timeout_s: float | None = None) -> None:
-        """Await stability; the twin of `stable` for event loops."""
+        """Like `stable`, but awaitable."""
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         await Awaited(wait_async(self._raising_to_caller(self._stable_steps()), seconds, what=self._name))
 
 
 class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
-    """A write on its way; a bulk insert's several operations count as one write."""
+    """A submitted write. Call `result` or await the handle.
+
+    The write proceeds whether or not the caller waits. One handle covers all operations of a large
+    insert.
+    """
 
     _desk: Desk
     _schema: TableSchema
@@ -282,17 +280,17 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
 
     @staticmethod
     def of_one(desk: Desk, schema: TableSchema, returning: Sequence[Returned], flight: Flight) -> WriteHandle:
-        """Give the handle of a write that is one operation."""
+        """Create the handle of a write that consists of one operation."""
         return WriteHandle(desk, schema, returning, (flight,))
 
     @property
     def number(self) -> int:
-        """The session's sequence number of the (last) operation."""
+        """The sequence number, in its session, of the write's last operation."""
         return self._flights[-1].number
 
     @property
     def position(self) -> int | None:
-        """The place of the (last) operation in the global order, once executed; None before."""
+        """The log position of the write's last operation, or None until it is executed."""
         if not self.done():
             return None
         try:
@@ -318,23 +316,23 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         return all(flight.is_done() for flight in self._flights)
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
-        """Wait until the write is executed.
+        """Block until the write is executed and return its `WriteResult`.
 
         Parameters
         ----------
         timeout_s : float, optional
-            The session's default if not given.
+            Seconds to wait. Defaults to the session's timeout.
         check : bool
-            Whether rejected rows are an error. Otherwise the result tells them.
+            Whether rejected rows raise an error. If False, they are only reported in the result.
 
         Raises
         ------
         RowsRejectedError
-            If some rows kept their values.
+            If `check` is true and some rows were rejected. All other rows were written.
         DeadlineError
-            If the time is over first; the write goes on and may yet take effect.
+            If the timeout expires. The operation continues, and the wait can be repeated.
         OperationError
-            As the write failed; its `applied` says what it did.
+            If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
         flights = self._flights
         if timeout_s is None and len(flights) == 1:
@@ -346,21 +344,12 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         return _checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
-        """Await the result; the twin of `result` for event loops."""
+        """Like `result`, but awaitable."""
         return _checked(await super().wait(timeout_s), check)
 
 
 class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
-    """A transaction on its way; made by ``Transaction.handle``.
-
-    Parameters
-    ----------
-    desk : Desk
-    flight : Flight or None
-        None for one that holds no writes, of which nothing was sent.
-    writes : sequence of WriteHandle
-        Its writes, in order.
-    """
+    """A submitted transaction, from `Transaction.handle`. Call `result` or await the handle."""
 
     __slots__ = ("_desk", "_flight", "_writes")
 
@@ -371,12 +360,12 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
 
     @property
     def number(self) -> int:
-        """The session's sequence number of the transaction; 0 if nothing was sent."""
+        """The transaction's sequence number in its session, or 0 if nothing was sent."""
         return 0 if self._flight is None else self._flight.number
 
     @property
     def position(self) -> int | None:
-        """Its place in the global order, once executed; None before."""
+        """The transaction's log position, or None until it is executed."""
         return self._writes[0].position if self._writes else None
 
     def _mark_read(self) -> None:
@@ -400,28 +389,28 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
         return self._flight is None or self._flight.is_done()
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
-        """Wait until the transaction is executed; give one result per write.
+        """Block until the transaction is executed and return one `WriteResult` per write.
 
         Parameters
         ----------
         timeout_s : float, optional
-            The session's default if not given.
+            Seconds to wait. Defaults to the session's timeout.
         check : bool
-            Whether rejected rows are an error. Otherwise the results tell them.
+            Whether rejected rows raise an error. If False, they are only reported in the result.
 
         Raises
         ------
         RowsRejectedError
-            If some rows kept their values, of the first write that had any; all others were written.
+            If `check` is true, for the first write with rejected rows. All other rows were written.
         DeadlineError
-            If the time is over first; the transaction goes on and may yet take effect.
+            If the timeout expires. The operation continues, and the wait can be repeated.
         OperationError
-            As the transaction failed; its `applied` says what it did.
+            If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
         return _each_checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
-        """Await the results; the twin of `result` for event loops."""
+        """Like `result`, but awaitable."""
         return _each_checked(await super().wait(timeout_s), check)
 
 

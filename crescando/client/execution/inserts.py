@@ -142,6 +142,6 @@ def load_again(
     renewed = tuple(schema.column(definition.name) for definition in definitions)
     for old, new in zip(definitions, renewed, strict=True):
         if old.type is not new.type:
-            raise TypeMismatchError(f"column {old.name!r} was {old.type.value} and is {new.type.value} now")
+            raise TypeMismatchError(f"column {old.name!r} changed from {old.type.value} to {new.type.value}")
     shape, positions = _bound(kind, schema, Intake(len(columns[0]), renewed, columns), returning)
     return Request(shape, columns, ranges_of_positions(positions))

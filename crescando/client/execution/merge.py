@@ -112,7 +112,7 @@ def count_answer(outcome: ReadOutcome) -> int:
 def _grouped(outcome: ReadOutcome) -> tuple[int, list[Column]]:
     """Give the number of groups, and the columns of their keys and finished aggregates."""
     if not outcome.groups:
-        raise InvariantError("a read of groups was answered without any piece")
+        raise InvariantError("a grouped read returned no result page")
     n_groups, keys, states = merge_groups(
         [(each.n_groups, each.keys, each.states) for each in outcome.groups]
     )
@@ -121,7 +121,7 @@ def _grouped(outcome: ReadOutcome) -> tuple[int, list[Column]]:
 
 def _merged(outcome: ReadOutcome) -> tuple[tuple[str, ...], list[Column]]:
     if not outcome.pieces:
-        raise InvariantError("a read of rows was answered without any piece")
+        raise InvariantError("a read returned no result page")
     names = outcome.pieces[0].names
     # An empty piece may have been given a dictionary all the same; it adds nothing.
     filled = [piece for piece in outcome.pieces if len(piece)] or outcome.pieces[:1]

@@ -1,4 +1,4 @@
-"""What a write did, summed over the ranges and operations it consists of."""
+"""Write results, summed over key ranges and operations."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from crescando.types import Position
 
 @dataclass(frozen=True, slots=True)
 class RejectedRow:
-    """The smallest key whose row kept its values, and why."""
+    """The smallest key that a write rejected, and the cause."""
 
     key: tuple[object, ...]
     """Values of the primary key; (position, ordinal) in a table without one."""
@@ -32,20 +32,22 @@ class RejectedRow:
 
 
 class WriteResult(msgspec.Struct, frozen=True, gc=False):
-    """What a write did.
+    """The result of a write.
 
     Attributes
     ----------
     position : int
-        Its place in the global order; of the last operation, if it was split.
-    affected, rejected : int
-        Rows written, and rows that kept their values because of an error.
+        The write's log position; that of its last operation if it was split.
+    affected : int
+        The number of rows written.
+    rejected : int
+        The number of rows left unchanged because of an error.
     rejection : RejectedRow or None
+        The smallest rejected key and the cause, if any.
     positions : tuple of int
-        The places of all operations it was split into.
+        The log positions of all the write's operations.
     returned : Answer or None
-        What ``returning`` asked for, a row per row written, in no particular
-        order; None if it asked for nothing.
+        The ``returning`` columns of each written row, in unspecified order; None if not requested.
     """
 
     position: int

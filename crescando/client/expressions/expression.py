@@ -1,9 +1,7 @@
-"""Expressions as users write them: immutable trees that Python operators build.
+"""Immutable expression trees, built with Python operators.
 
-Rules of the file: a tree knows names and constants, not schemas or types; what
-it means for a table is decided once, by `crescando.client.binder.bind`. Building a
-tree never evaluates anything, so whatever would need a truth value (``and``,
-``or``, ``not``, ``if``, chained comparisons, ``in``) is refused with the mend.
+A tree holds names and constants; the binder resolves them against a schema. Building a tree evaluates
+nothing, so constructs that need a truth value raise an error.
 """
 
 from __future__ import annotations
@@ -33,10 +31,13 @@ Operand = Any
 
 
 class Expr:
-    """An expression over the columns of one row; build it with `col` and `lit`.
+    """An expression over the columns of one row, built from `col`, `lit` and `param`.
 
-    Comparisons give expressions too, so ``==`` cannot tell whether two trees
-    are equal: expressions hash by identity, and `same_as` compares.
+    Arithmetic and comparison operators build larger expressions. Combine predicates with ``&``, ``|`` and
+    ``~``, with parentheses around each comparison. Python's ``and``, ``or``, ``not``, ``in`` and chained
+    comparisons raise an error.
+
+    Because ``==`` builds an expression, use `same_as` to compare two trees. Expressions hash by identity.
     """
 
     __slots__ = ("depth", "size")
@@ -45,14 +46,14 @@ class Expr:
 
     depth: int
     size: int
-    """Nodes of the tree; one that is held twice counts twice, as it does wherever the tree is walked."""
+    """The number of nodes in the tree. A shared subtree counts once per reference."""
 
     def children(self) -> tuple[Expr, ...]:
-        """Give the direct operands."""
+        """Return the direct operands."""
         return ()
 
     def same_as(self, other: Expr) -> bool:
-        """Say whether the two trees are written alike."""
+        """Return whether two expressions have the same structure."""
         return type(self) is type(other) and repr(self) == repr(other)
 
     # Comparisons.
@@ -164,12 +165,12 @@ class Expr:
 
     # Predicates.
     def isin(self, values: Iterable[object] | Placeholder) -> Expr:
-        """Test membership in a list of constants, as SQL's IN does.
+        """Test membership in a list of constants, like SQL's IN.
 
         Parameters
         ----------
-        values : iterable of scalars, or a `param` that will be bound to one
-            An empty list is false for every row; None in it stands for NULL.
+        values : iterable or Expr
+            Constants, or a `param` to be bound to a list. None means NULL. An empty list matches no row.
         """
         if isinstance(values, Placeholder):
             return Membership(self, values)
@@ -204,11 +205,11 @@ class Expr:
         return call("is_null", self)
 
     def is_not_null(self) -> Expr:
-        """Test for a value."""
+        """Test that the value is not NULL."""
         return call("not", call("is_null", self))
 
     def is_true(self) -> Expr:
-        """Turn unknown into false."""
+        """Test that a predicate is true; unknown yields false."""
         return call("is_true", self)
 
     def is_false(self) -> Expr:
@@ -221,31 +222,31 @@ class Expr:
 
     # Functions.
     def cast(self, kind: DataType | str) -> Expr:
-        """Convert to another type, checked: a value that does not fit is an error of its row."""
+        """Convert to another type. A value that does not fit causes an error for its row."""
         return Call("cast", (self,), data_type(kind))
 
     def lower(self) -> Expr:
-        """Give text in lower case."""
+        """Convert a string to lower case."""
         return call("lower", self)
 
     def upper(self) -> Expr:
-        """Give text in upper case."""
+        """Convert a string to upper case."""
         return call("upper", self)
 
     def length(self) -> Expr:
-        """Count the code points of text."""
+        """Return the number of code points in a string."""
         return call("length", self)
 
     def substr(self, start: Operand, length: Operand) -> Expr:
-        """Give `length` characters of text from `start`, which counts from 1."""
+        """Return `length` characters from position `start`, counting from 1."""
         return call("substr", self, start, length)
 
     def concat(self, other: Operand) -> Expr:
-        """Append text."""
+        """Append a string."""
         return call("concat", self, other)
 
     def floor(self) -> Expr:
-        """Give the largest whole number not above."""
+        """Round down to a whole number."""
         return call("floor", self)
 
     def round(self, digits: int | None = None) -> Expr:
@@ -266,11 +267,11 @@ class Expr:
         return Aliased(self, name)
 
     def desc(self) -> Ordering:
-        """Order by this expression, greatest first (NULL last)."""
+        """Sort by this expression in descending order, NULLs last."""
         return Ordering(self, True)
 
     def asc(self) -> Ordering:
-        """Order by this expression, least first (NULL first)."""
+        """Sort by this expression in ascending order, NULLs first."""
         return Ordering(self, False)
 
 
@@ -283,12 +284,13 @@ def _unit(unit: str, known: tuple[str, ...]) -> str:
 class ColumnName(Expr):
     """A column, by name."""
 
-    __slots__ = ("name",)
+    __slots__ = ("is_quoted", "name")
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, is_quoted: bool = False) -> None:
         if not isinstance(name, str):
-            raise TypeMismatchError(f"a column name is a str, not {name!r}")
+            raise TypeMismatchError(f"a column name must be a str, not {name!r}")
         self.name = name
+        self.is_quoted = is_quoted  # Only for error hints: the user may have meant a string.
         self.depth = self.size = 1
 
     def __repr__(self) -> str:
@@ -363,7 +365,9 @@ class Call(Expr):
         if depth > DEPTH_MAX:
             raise PredicateError(f"an expression is nested more than {DEPTH_MAX} levels deep")
         if size > SIZE_MAX:
-            raise PredicateError(f"an expression has at most {SIZE_MAX} nodes; pass long lists to isin()")
+            raise PredicateError(
+                f"an expression can have at most {SIZE_MAX} nodes; pass long lists to isin()"
+            )
         self.depth = depth
         self.size = size
 
@@ -406,7 +410,7 @@ class Aliased(Expr):
 
     def __init__(self, term: Expr, name: str) -> None:
         if not isinstance(name, str) or not name:
-            raise PredicateError(f"an output column's name is a str that is not empty, not {name!r}")
+            raise PredicateError(f"an output column name must be a non-empty str, not {name!r}")
         self.term = term
         self.name = name
         self.depth = term.depth
@@ -496,7 +500,7 @@ def col(name: str) -> Expr:
 
 
 def lit(value: Operand) -> Expr:
-    """Make a constant; an expression is given back as it is."""
+    """Return a constant expression. An expression is returned unchanged."""
     if isinstance(value, Expr):
         return value
     if isinstance(value, dt.timedelta):
@@ -509,7 +513,7 @@ def lit(value: Operand) -> Expr:
 
 
 def param(key: int | str) -> Placeholder:
-    """Make a constant that is bound when the statement is submitted: by position from 0, or by name."""
+    """Return a parameter that is bound at submission, by zero-based position or by name."""
     return Placeholder(key)
 
 

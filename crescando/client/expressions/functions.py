@@ -1,7 +1,7 @@
-"""Functions of expressions that are not methods of `Expr`.
+"""Scalar functions for expressions.
 
-Use as ``from crescando import functions as f``; every argument may be an
-expression or a constant.
+Import them with ``from crescando import functions as f``. Each argument is an expression or a constant. A
+string is a constant; use ``col("name")`` for a column.
 """
 
 from __future__ import annotations
@@ -14,36 +14,36 @@ from crescando.errors import PredicateError
 
 
 def coalesce(*values: Operand) -> Expr:
-    """Give the first value that is not NULL."""
+    """Return the first value that is not NULL."""
     if not values:
         raise PredicateError("coalesce() takes at least one value")
     return call("coalesce", *values)
 
 
 def nullif(value: Operand, other: Operand) -> Expr:
-    """Give NULL if both are equal, else `value`."""
+    """Return NULL if the arguments are equal, otherwise `value`."""
     return call("nullif", value, other)
 
 
 def div(value: Operand, other: Operand) -> Expr:
-    """Divide as SQL's ``/``: two integers give the quotient cut toward zero."""
+    """Divide like SQL's ``/``: integer division truncates toward zero."""
     return call("div", value, other)
 
 
 def date_add(date: Operand, days: Operand) -> Expr:
-    """Give the date some days later."""
+    """Add a number of days to a date."""
     return call("date_add", date, days)
 
 
 def date_diff(date: Operand, other: Operand) -> Expr:
-    """Give the days from `other` to `date`."""
+    """Return the number of days from `other` to `date`."""
     return call("date_diff", date, other)
 
 
 def concat(*texts: Operand) -> Expr:
-    """Join texts."""
+    """Concatenate strings."""
     if not texts:
-        raise PredicateError("concat() takes at least one text")
+        raise PredicateError("concat() takes at least one string")
     return reduce(lambda left, right: call("concat", left, right), map(lit, texts))
 
 
@@ -208,12 +208,12 @@ def micros_between(timestamp: Operand, other: Operand) -> Expr:
 
 
 def all_of(predicates: Iterable[Operand]) -> Expr:
-    """Join any number of predicates with AND; none at all is true."""
+    """Combine predicates with AND. The result is true if there are none."""
     return _joined("and", predicates, default=True)
 
 
 def any_of(predicates: Iterable[Operand]) -> Expr:
-    """Join any number of predicates with OR; none at all is false."""
+    """Combine predicates with OR. The result is false if there are none."""
     return _joined("or", predicates, default=False)
 
 
@@ -223,9 +223,9 @@ def _joined(op: str, predicates: Iterable[Operand], *, default: bool) -> Expr:
 
 
 class When:
-    """A CASE being written; end it with `otherwise` or `end`.
+    """An incomplete CASE expression; complete it with `otherwise` or `end`.
 
-    A row takes the first branch whose condition is true.
+    Each row takes the first branch whose condition is true.
     """
 
     __slots__ = ("_branches",)
@@ -238,11 +238,11 @@ class When:
         return When((*self._branches, lit(condition), lit(value)))
 
     def otherwise(self, value: Operand) -> Expr:
-        """Give the expression; rows that took no branch get `value`."""
+        """Complete the expression, with `value` for rows that match no branch."""
         return Call("case", (*self._branches, lit(value)))
 
     def end(self) -> Expr:
-        """Give the expression; rows that took no branch get NULL."""
+        """Complete the expression, with NULL for rows that match no branch."""
         return self.otherwise(None)
 
     def __repr__(self) -> str:

@@ -97,22 +97,22 @@ _LIST = re.compile(rf"\s*+(?P<list>\(\s*+{_ITEM}(?:\s*+,\s*+{_ITEM})*+\s*+\))", 
 _EACH = re.compile(_ITEM, re.VERBOSE)
 
 _HINTS: tuple[tuple[str, str], ...] = (
-    ("--", "comments are not part of a predicate"),
-    ("/*", "comments are not part of a predicate"),
+    ("--", "comments are not supported in expressions"),
+    ("/*", "comments are not supported in expressions"),
     ("&&", "write AND"),
     ("&", "write AND (the & operator belongs to Python expressions)"),
     ("|", "write OR (the | operator belongs to Python expressions)"),
     ("~", "write NOT (the ~ operator belongs to Python expressions)"),
     ("//", "write floor(a / b), or use Python expressions"),
-    (";", "one predicate ends without a semicolon"),
-    ("'", "the text that begins here has no closing quote"),
-    ('"', "the name that begins here has no closing quote"),
+    (";", "remove the semicolon"),
+    ("'", "the string literal has no closing quote"),
+    ('"', "the quoted name has no closing quote"),
     ("!", "write NOT or <>"),
     ("$", "write ? or :name for a parameter"),
     ("@", "write ? or :name for a parameter"),
-    ("`", 'names are quoted as "name"'),
-    ("[", 'names are quoted as "name", and lists are written (a, b)'),
-    (".", "names are not qualified; write the column alone"),
+    ("`", 'quote names as "name"'),
+    ("[", 'quote names as "name", and write lists as (a, b)'),
+    (".", "qualified names are not supported; write the column name alone"),
 )
 
 
@@ -138,10 +138,10 @@ def tokenize(text: str) -> list[Token]:
         With the position of the first fault.
     """
     if not isinstance(text, str):
-        raise PredicateError(f"a predicate is a str or an expression, not {text!r}")
+        raise PredicateError(f"a predicate must be a str or an expression, not {text!r}")
     if len(text) > LENGTH_MAX:
         raise PredicateError(
-            f"the text has {len(text)} characters and at most {LENGTH_MAX} are read; "
+            f"the expression has {len(text)} characters, above the limit of {LENGTH_MAX}; "
             "pass long lists as one bound parameter",
             text,
             LENGTH_MAX,
@@ -163,13 +163,13 @@ def tokenize(text: str) -> list[Token]:
         if len(tokens) > TOKENS_MAX:
             break
     if not tokens:
-        raise PredicateError("the text is empty", text, 0)
+        raise PredicateError("the expression is empty", text, 0)
     _check_neighbours(tokens, text)
     _check_nesting(tokens, text)
     if len(tokens) > TOKENS_MAX:
         raise PredicateError(
-            f"the text has more than {TOKENS_MAX} words and signs; "
-            "compare with a list of constants by IN, or build long predicates from expressions",
+            f"the expression has more than {TOKENS_MAX} tokens; "
+            "use IN for a list of constants, or build long predicates with col()",
             text,
             tokens[-1].start,
         )
@@ -187,7 +187,7 @@ def number(text: str) -> int | float:
         If it is written with more than `NUMBER_MAX` characters.
     """
     if len(text) > NUMBER_MAX:
-        raise PredicateError(f"a number has at most {NUMBER_MAX} characters, not {len(text)}")
+        raise PredicateError(f"a number can have at most {NUMBER_MAX} characters, not {len(text)}")
     digits = text[1:] if text[0] in "+-" else text
     if digits.isdecimal():
         return int(text)
@@ -218,8 +218,8 @@ _WORDS: dict[str, bool | None] = {"null": None, "true": True, "false": False}
 def _hint(text: str, at: int) -> str:
     for start, hint in _HINTS:
         if text.startswith(start, at):
-            return f"{start!r} is not understood: {hint}"
-    return f"{text[at]!r} is not understood"
+            return f"unexpected {start!r}: {hint}"
+    return f"unexpected {text[at]!r}"
 
 
 def _check_neighbours(tokens: Sequence[Token], text: str) -> None:
@@ -228,9 +228,9 @@ def _check_neighbours(tokens: Sequence[Token], text: str) -> None:
         if left.kind in values and right.kind in values:
             raise PredicateError("an operator or comma is missing", text, right.start)
         if (left.text in ("(", ",") and right.text == ",") or (left.text == "," and right.text == ")"):
-            raise PredicateError("a comma too many", text, right.start)
+            raise PredicateError("unexpected comma", text, right.start)
         if left.kind == "number" and right.kind == "word" and right.start == left.start + len(left.text):
-            raise PredicateError("a number ends before this letter", text, right.start)
+            raise PredicateError("unexpected character after a number", text, right.start)
 
 
 def _check_nesting(tokens: Sequence[Token], text: str) -> None:
@@ -243,9 +243,11 @@ def _check_nesting(tokens: Sequence[Token], text: str) -> None:
         elif token.text == ")" or token.is_word("end"):
             depth -= 1
         if max(depth + prefixes, 0) > NESTING_MAX:
-            raise PredicateError(f"the text is nested more than {NESTING_MAX} deep", text, token.start)
+            raise PredicateError(
+                f"the expression is nested more than {NESTING_MAX} levels deep", text, token.start
+            )
         if depth < 0:
-            raise PredicateError(f"{token.text!r} closes nothing", text, token.start)
+            raise PredicateError(f"unmatched {token.text!r}", text, token.start)
 
 
 def check_chains(tokens: Sequence[Token], text: str) -> None:
@@ -276,7 +278,7 @@ def check_chains(tokens: Sequence[Token], text: str) -> None:
         ):
             if compared[-1]:
                 raise PredicateError(
-                    "comparisons are not chained: join two with AND, or put one in parentheses",
+                    "comparisons cannot be chained; join them with AND, or put one in parentheses",
                     text,
                     token.start,
                 )

@@ -34,7 +34,7 @@ from crescando.client.data.constant import (
 )
 from crescando.client.expressions.exact import compared
 from crescando.client.expressions.expression import Expr, Membership, Placeholder
-from crescando.errors import PredicateError, TypeMismatchError
+from crescando.errors import PredicateError, TypeMismatchError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 
 
@@ -172,7 +172,11 @@ def settle_list(values: Iterable[Constant], near: DataType) -> tuple[tuple[Any, 
             continue
         own, stored = settle(value, near)
         if own is not kind:
-            raise TypeMismatchError(f"IN compares {near.value} with {value!r}, which is {describe(value)}")
+            is_nan = isinstance(value, float) and value != value
+            hint = "; remove missing values first, in pandas with .dropna()" if is_nan else ""
+            raise TypeMismatchError(
+                f"IN cannot compare {near.value} with {value!r}, which is {describe(value)}{hint}"
+            )
         listed.append(stored)
     return tuple(listed), dropped
 
@@ -218,15 +222,17 @@ def gather(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ..
         if isinstance(value, Unbound):
             return ()
         if not isinstance(value, tuple):
-            raise TypeMismatchError(
-                f"{source!r} stands for the list of an IN and takes a list, not {value!r}"
-            )
+            raise TypeMismatchError(f"{source!r} follows IN and takes a list, not {value!r}")
         return value
     listed: list[Constant] = []
     for each in source:
         value = values.get(each.key, UNBOUND) if isinstance(each, Placeholder) else each
         if isinstance(value, tuple):
-            raise TypeMismatchError(f"{each!r} stands for one value of an IN list and takes no list")
+            marker = f":{each.key}" if isinstance(each.key, str) else "?"
+            raise TypeMismatchError(
+                f"{each!r} is one value of an IN list but is bound to a list; "
+                f"write IN {marker} without parentheses"
+            )
         if not isinstance(value, Unbound):
             listed.append(value)
     return tuple(listed)
@@ -334,9 +340,12 @@ def bindings(
     if given.keys() != set(keys):
         missing = [key for key in keys if key not in given]
         extra = [key for key in given if key not in set(keys)]
-        said = f"no value for {missing[0]!r}" if missing else f"a value for {extra[0]!r}, which is not in it"
+        said = (
+            f"no value for {missing[0]!r}" if missing else f"{extra[0]!r} is not a parameter of the statement"
+        )
         raise PredicateError(
-            f"the statement has {len(keys)} parameters and was given {len(given)} values: {said}"
+            f"the statement has {counted(len(keys), 'parameter')} and was given "
+            f"{counted(len(given), 'value')}: {said}"
         )
     return {key: _bound_value(given[key]) for key in keys}
 
@@ -350,7 +359,9 @@ def by_key(params: Sequence[object] | Mapping[str, object]) -> dict[Any, Any]:
             return dict(enumerate(params))
         except TypeError:
             pass  # Reported below.
-    raise PredicateError(f"params is a sequence or mapping of values, not {params!r}; write ({params!r},)")
+    raise PredicateError(
+        f"params must be a sequence or mapping of values, not {params!r}; write ({params!r},)"
+    )
 
 
 def _bound_value(value: object) -> Value:

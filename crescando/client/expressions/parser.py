@@ -80,7 +80,7 @@ def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, 
     n_positional = 0
     for tokens in _split(tokenize(text), text):
         if len(tokens) < 3 or tokens[0].kind not in ("word", "quoted") or tokens[1].text != "=":
-            raise PredicateError("SET is a list of: column = expression", text, tokens[0].start)
+            raise PredicateError("SET must be a list of column = expression", text, tokens[0].start)
         target = (Identifier if tokens[0].kind == "word" else ColumnName)(_name(tokens[0]))
         assignments.append((resolve(target, names), _parse(tokens[2:], text, n_positional)))
         n_positional += sum(token.kind == "positional" for token in tokens)
@@ -145,7 +145,7 @@ def _split(tokens: Sequence[Token], text: str) -> list[list[Token]]:
             items[-1].append(token)
     for item in items:
         if not item:
-            raise PredicateError("a comma too many in the list", text, tokens[-1].start)
+            raise PredicateError("the list has an extra comma", text, tokens[-1].start)
     return items
 
 
@@ -160,7 +160,7 @@ def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
     try:
         return Translator(source).expression(_tree(source))
     except RecursionError:
-        raise PredicateError("the text is nested too deeply", text, 0) from None
+        raise PredicateError("the expression is nested too deeply", text, 0) from None
 
 
 def _tree(source: Source) -> Any:
@@ -172,16 +172,16 @@ def _tree(source: Source) -> Any:
         return sqlglot.parse_one(source.text, into=expressions.Condition)
     except ParseError as error:
         found = error.errors[0] if error.errors else {}
-        description = str(found.get("description") or "the text is malformed")
+        description = str(found.get("description") or "syntax error")
         # The parser names its own classes for what is missing; users know none of them.
         if description.startswith("Required keyword"):
-            description = "something is missing after this"
+            description = "an operand or keyword is missing"
         at = int(found.get("col") or 1) - len(str(found.get("highlight") or " "))
         raise PredicateError(
             _first_lower(description), source.original, source.position(max(at, 0))
         ) from error
     except SqlglotError as error:
-        raise PredicateError("the text is malformed", source.original, 0) from error
+        raise PredicateError("syntax error", source.original, 0) from error
 
 
 def _first_lower(text: str) -> str:

@@ -147,7 +147,7 @@ class Translator:
             return call(op, left, right)
         handler = _HANDLERS.get(name)
         if handler is None:
-            raise self._refusal(node, f"{name.upper()} is not offered in a predicate")
+            raise self._refusal(node, f"{name.upper()} is not supported in an expression")
         return handler(self, node)
 
     # Logic.
@@ -229,7 +229,9 @@ class Translator:
         self._only(node, "this")
         self._only(node.this, "this", "quoted")
         name = node.this.this
-        return ColumnName(name.removeprefix(QUOTED)) if name.startswith(QUOTED) else Identifier(name)
+        if name.startswith(QUOTED):
+            return ColumnName(name.removeprefix(QUOTED), is_quoted=True)
+        return Identifier(name)
 
     def _literal(self, node: Node) -> Expr:
         text = node.this
@@ -315,7 +317,9 @@ class Translator:
         least, most, build = _FUNCTIONS[name]
         if not least <= len(args) <= most:
             wanted = str(least) if least == most else f"{least} to {most}"
-            raise self._refusal(node, f"{name}() takes {wanted} arguments, not {len(args)}")
+            raise self._refusal(
+                node, f"wrong number of arguments for {name}(): expected {wanted}, got {len(args)}"
+            )
         return self._located(node, build, *args)
 
     def _located(self, node: Node, build: Callable[..., Expr], *args: object) -> Expr:
@@ -328,7 +332,7 @@ class Translator:
     def _only(self, node: Node, *understood: str) -> None:
         for name, value in node.args.items():
             if name not in understood and value not in (None, False, [], "") and not name.startswith("_"):
-                raise self._refusal(node, f"{type(node).__name__.upper()} with {name!r} is not offered")
+                raise self._refusal(node, f"{type(node).__name__.upper()} with {name!r} is not supported")
 
     def _refusal(self, node: Node, message: str) -> PredicateError:
         starts = list(_starts(node))

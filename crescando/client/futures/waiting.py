@@ -42,7 +42,7 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     except TypeError:
         is_fit = False
     if not is_fit:
-        raise StatementError(f"timeout_s must lie between 0 and {TIMEOUT_S_MAX:.0f}, not {wanted!r}")
+        raise StatementError(f"timeout_s must be between 0 and {TIMEOUT_S_MAX:.0f}, not {wanted!r}")
     return wanted
 
 
@@ -138,6 +138,4 @@ class Awaited(Generic[T]):
 
 def passed(what: str, timeout_s: float) -> DeadlineError:
     """Give the error of a wait whose time is over."""
-    return DeadlineError(
-        f"{what} was not answered within {timeout_s:g} s; it goes on and may yet take effect"
-    )
+    return DeadlineError(f"{what} did not complete within {timeout_s:g} s; it may still take effect")

@@ -24,6 +24,7 @@ from crescando.errors import (
 from crescando.protocol.requests import Alike, Request
 from crescando.schema import DataType
 from tests.client.tables import BOUND
+from tests.scale import scaled
 
 UTC = dt.UTC
 JULY = dt.datetime(2013, 7, 4, 18, tzinfo=UTC)
@@ -335,7 +336,7 @@ def test_a_list_may_be_bound_to_in() -> None:
     ("params", "said"),
     [
         ((), "no value for 0"),
-        ((1, 2), "a value for 1"),
+        ((1, 2), "1 is not a parameter"),
         ({"x": 1}, "no value for 0"),
         ("1", r"write \('1',\)"),
         (([1],), "list"),
@@ -438,12 +439,12 @@ def test_null_in_a_list_of_texts() -> None:
         (None, (None,)),
         (5.0, (2.5,)),
     ]
-    with pytest.raises(TypeMismatchError, match="IN compares"):
+    with pytest.raises(TypeMismatchError, match="IN cannot compare"):
         prepared.requests([("a", [1])])
     assert bound(f.nullif(None, "a") == "b").parameters == (None, "a", "b")
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(20, 60)))
 def test_many_requests_are_those_made_one_by_one(seed: int) -> None:
     rng = random.Random(seed)
     where = rng.choice(
@@ -474,7 +475,7 @@ def test_many_requests_are_those_made_one_by_one(seed: int) -> None:
     assert list(together.requests(params)) == expected
 
 
-@pytest.mark.parametrize("seed", range(200))
+@pytest.mark.parametrize("seed", range(scaled(50, 200)))
 def test_many_are_short_where_each_is(seed: int) -> None:
     rng = random.Random(seed)
     values = ["", "x" * 1024, b"y" * 1024, 5, None, 2.5, "x" * 1025, b"y" * 1025, (), (1, 2)][

@@ -77,16 +77,16 @@ def test_one_that_clashes_leaves_its_epoch_to_the_next(store: Store[Cluster], ta
 
 def test_what_is_no_name_is_told(store: Store[Cluster], table: Table) -> None:
     ticket = begun(store, table)
-    with pytest.raises(StatementError, match="epoch is a whole number from 0 on"):
+    with pytest.raises(StatementError, match="epoch must be a non-negative integer"):
         store.resume_load(ticket, job="feed", epoch=AT_COMMIT)
-    with pytest.raises(StatementError, match="job is a name of 1 to"):
+    with pytest.raises(StatementError, match="job must be a name of 1 to"):
         store.resume_load(ticket, job="", epoch=1)
-    with pytest.raises(StatementError, match="a ticket is what"):
+    with pytest.raises(StatementError, match="expected a ticket"):
         store.resume_load(b"ticket")  # type: ignore[arg-type]
-    with pytest.raises(RefusedError, match="must name a job, and an epoch of it"):
+    with pytest.raises(RefusedError, match="requires a valid job name and epoch"):
         ended(store, ticket, range(1))
     named = store.begin_load(table.name, job="other", epoch=1).ticket
-    with pytest.raises(StatementError, match="is one of job 'other'; only one begun with AT_COMMIT"):
+    with pytest.raises(StatementError, match="is one of job 'other'; only for a load begun with AT_COMMIT"):
         store.resume_load(named, job="another", epoch=1)
     store.resume_load(named).abort()
     with pytest.raises((LoadGoneError, RefusedError)):

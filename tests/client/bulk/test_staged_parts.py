@@ -149,7 +149,9 @@ def test_whoever_writes_renews_the_lease_and_whoever_pauses_does_not(
 def test_a_part_whose_block_was_left_gives_no_receipt(slow: Slow) -> None:
     with part(slow) as staged:
         staged.write(keys(range(10)))
-    with pytest.raises(StatementError, match=r"its block was left before finish\(\); stage another attempt"):
+    with pytest.raises(
+        StatementError, match=r"its with block ended before finish\(\); stage another attempt"
+    ):
         staged.finish(timeout_s=0)
 
 
@@ -161,7 +163,7 @@ def test_a_part_with_a_row_that_is_too_long_gives_no_receipt(
     with pytest.raises(StatementError, match="a row takes"):
         staged.write([{"id": 1}, {"id": 2, "text": "x" * 3000}])
     for again in (lambda: staged.write([{"id": 3}]), staged.finish):
-        with pytest.raises(StatementError, match="cannot be finished any more: a row takes"):
+        with pytest.raises(StatementError, match="cannot be finished: a row takes"):
             again()
 
 
@@ -175,7 +177,7 @@ def test_what_is_interrupted_while_rows_are_sent_gives_no_receipt(
     monkeypatch.setattr(slow, "submit", interrupted)
     with pytest.raises(KeyboardInterrupt):
         staged.write(keys(range(10)))
-    with pytest.raises(StatementError, match="it was broken off"):
+    with pytest.raises(StatementError, match="it was interrupted"):
         staged.finish()
 
 
@@ -230,7 +232,7 @@ def test_a_commit_that_shows_other_rows_than_were_staged_is_told(slow: Slow) -> 
     handle = Load(desk(slow), TICKET, SCHEMA).commit_nowait([RECEIPT])
     ((_, pending),) = ends(slow)
     pending.set_result(told(LoadCount.INSERTED, 4))
-    with pytest.raises(InvariantError, match="has shown 4 rows, and its receipts are of 5"):
+    with pytest.raises(InvariantError, match="row count of 4, but its receipts total 5"):
         handle.result()
 
 

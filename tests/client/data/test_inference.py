@@ -105,7 +105,7 @@ def test_what_cannot_be_told_is_refused_with_the_column(values, said: str) -> No
 
 @pytest.mark.parametrize(
     ("keys", "said"),
-    [({}, "name the partition key"), ({"primary_key": "x", "partition_key": "k"}, "must contain")],
+    [({}, "needs a partition key"), ({"primary_key": "x", "partition_key": "k"}, "must contain")],
 )
 def test_keys_are_checked(keys, said: str) -> None:
     with pytest.raises(SpecError, match=said):

@@ -232,11 +232,11 @@ def test_moments_of_arrow_end_with_the_calendar(
 @pytest.mark.parametrize(
     ("rows", "said"),
     [
-        ({"id": [1, 2], "delay": [1]}, "'delay' has 1 values"),
+        ({"id": [1, 2], "delay": [1]}, "'delay' has 1 value and"),
         ({"id": [1, 2], "delay": 1}, "either one row"),
-        ({"delay": [1]}, "'id'.*not given"),
+        ({"delay": [1]}, "'id'.*missing from the rows"),
         ({"id": [1, None]}, "row 1 has NULL"),
-        ([{"id": 1}, {"delay": 1}], "row 1 does not give it"),
+        ([{"id": 1}, {"delay": 1}], "row 1 omits it"),
         ({"id": np.ma.MaskedArray([1, 2], [True, False])}, "row 0 has NULL"),
         (pd.DataFrame({"id": [1.0, np.nan]}), "row 1 has NULL"),
         (pa.table({"id": pa.array([None, 1])}), "row 0 has NULL"),
@@ -269,7 +269,10 @@ def test_moments_of_arrow_end_with_the_calendar(
         ({"id": 1, "fare": 2**53 + 1}, "exact"),
         ({"id": [1], "fare": np.array([2**53 + 1])}, "exact"),
         ({"id": 1, "origin": "\ud800"}, "surrogate"),
-        (pa.table({"id": [1], "fare": pa.array(["0.1"]).cast(pa.decimal128(4, 2))}), "no exact form"),
+        (
+            pa.table({"id": [1], "fare": pa.array(["0.1"]).cast(pa.decimal128(4, 2))}),
+            "no exact representation",
+        ),
         (pa.table({"id": [1], "origin": pa.array([b"x"])}), "binary"),
         ({"id": [[1], [2]]}, "list"),
         ({"id": np.zeros((2, 2), np.int32)}, "dimension"),
@@ -306,7 +309,7 @@ def test_upsert_needs_keys_only_but_the_same_columns_in_every_row() -> None:
     assert take_in(schema, {"k": 1, "y": 2}, fills_missing=False).n_rows == 1
     with pytest.raises(TypeMismatchError, match="'x'"):
         take_in(schema, {"k": 1, "y": 2})
-    with pytest.raises(TypeMismatchError, match="row 1 does not name column 'y'"):
+    with pytest.raises(TypeMismatchError, match="row 1 omits column 'y'"):
         take_in(schema, [{"k": 1, "y": 2}, {"k": 2}], fills_missing=False)
 
 

@@ -69,7 +69,7 @@ def test_a_passed_deadline_is_unknown_and_the_store_stays_usable(
     handle = flights.insert({"id": 1})
 
     for wait in (handle.result, handle.stable, flights.select_nowait().result):
-        with pytest.raises(DeadlineError, match=r"not answered within 0\.01 s") as caught:
+        with pytest.raises(DeadlineError, match=r"did not complete within 0\.01 s") as caught:
             wait(0.01)
         assert caught.value.applied == "unknown"
     with pytest.raises(DeadlineError):
@@ -250,7 +250,7 @@ def test_a_schema_that_changes_twice_is_refused(flights: Table, backend: EngineB
 
 def test_a_table_that_is_gone_or_different_is_told(flights: Table, backend: EngineBackend) -> None:
     backend.replace_table(TableSchema("flights", (ColumnDef("id", DataType.STRING, False),), "id", ("id",)))
-    with pytest.raises(TypeMismatchError, match="was int32 and is string now"):
+    with pytest.raises(TypeMismatchError, match="changed from int32 to string"):
         flights.insert({"id": 1}).result()
 
     backend.hold()

@@ -94,21 +94,23 @@ def test_what_is_too_long_for_one_message_is_not_sent() -> None:
         for place in range(2):
             table.insert({"k": [place], "n": [1], "few": ["f"], "many": ["x" * (2 << 20)]}).result()
 
-        with pytest.raises(StatementError, match=r"one row would be 4 MiB long, and 3 MiB are sent at most"):
+        with pytest.raises(StatementError, match=r"one row would be 4 MiB, above the limit of 3 MiB"):
             table.insert({"k": [2, 3], "many": ["x", "y" * (4 << 20)]})
         long = ["é" * (1 << 20), "x" * (2 << 20)]
-        with pytest.raises(StatementError, match="the statement's values would be 4 MiB long, and 3 MiB are"):
+        with pytest.raises(
+            StatementError, match="the statement's values would be 4 MiB, above the limit of 3 MiB"
+        ):
             table.select(["k"], where=col("many").isin(long))
-        with pytest.raises(StatementError, match="the statement's values would be 4 MiB long"):
+        with pytest.raises(StatementError, match="the statement's values would be 4 MiB"):
             table.update(col("k") == 1, {"few": long[0], "many": long[1]})
         prepared = table.prepare_select(["k"], where=col("n").isin(param("list")))
         for ask in (prepared, prepared.bind, prepared.explain, lambda params: prepared.many([params])):
-            with pytest.raises(StatementError, match="the statement's values would be 4 MiB long"):
+            with pytest.raises(StatementError, match="the statement's values would be 4 MiB"):
                 ask({"list": list(range(500_000))})
         transaction = store.transaction()
         for place in (4, 5):
             transaction.table("t").insert({"k": [place], "many": ["z" * (2 << 20)]})
-        with pytest.raises(StatementError, match="the transaction would be 4 MiB long"):
+        with pytest.raises(StatementError, match="the transaction would be 4 MiB"):
             transaction.__exit__(None, None, None)
 
         assert sorted(table.select(["k"]).rows()) == [(0,), (1,)]

@@ -117,7 +117,7 @@ def test_deep_nesting_is_refused_when_built() -> None:
         (np.timedelta64(1, "D"), "divide"),
         ([1], "isin"),
         ({"a": 1}, "column"),
-        (object(), "datetime with a zone"),
+        (object(), "date or datetime"),
     ],
 )
 def test_values_of_no_column_type_are_refused_with_the_substitute(value: object, fix: str) -> None:
@@ -167,5 +167,5 @@ def test_chains_know_their_size_and_depth() -> None:
 
 
 def test_integers_that_python_does_not_write_out_are_refused() -> None:
-    with pytest.raises(TypeMismatchError, match="beyond every column type"):
+    with pytest.raises(TypeMismatchError, match="too large for any column type"):
         a + 10**5_000

@@ -12,6 +12,7 @@ from crescando.client.table import Table
 from crescando.errors import PredicateError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.backend import EngineBackend
+from tests.scale import scaled
 
 N_ROWS = 60
 PREDICATES_PER_SEED = 120
@@ -148,7 +149,7 @@ def _tables(rng: random.Random) -> tuple[sqlite3.Connection, Table]:
 
 
 @pytest.mark.differential
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(2, 4)))
 def test_random_predicates_select_what_sqlite_selects(seed: int) -> None:
     rng = random.Random(seed)
     base, table = _tables(rng)

@@ -94,7 +94,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a = 1 AND", 6, "missing"),
         ("a = = 1", 4, "parentheses"),
         ("(a = 1", 5, "expecting"),
-        ("a = 1)", 5, "closes nothing"),
+        ("a = 1)", 5, "unmatched"),
         ("a = 'x", 4, "no closing quote"),
         ('"a = 1', 0, "no closing quote"),
         ("a = 1 & b = 2", 6, "AND"),
@@ -111,8 +111,8 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("a = $1", 4, r"\?"),
         ("a = @x", 4, r"\?"),
         ("t.a = 1", 1, "qualified"),
-        ("`a` = 1", 0, "quoted"),
-        ("[a] = 1", 0, "quoted"),
+        ("`a` = 1", 0, "quote names"),
+        ("[a] = 1", 0, "quote names"),
         ("a = 0x1F", 5, "number"),
         ("a = 1_000", 5, "number"),
         ("a = 1 2", 6, "missing"),
@@ -123,7 +123,7 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("EXISTS (SELECT 1)", None, "."),
         ("nextval() = 1", 0, "no function"),
         ("cosh(a, 2) = 1", 0, "no function"),
-        ("abs(a, 2) = 1", 0, "takes 1"),
+        ("abs(a, 2) = 1", 0, "expected 1, got 2"),
         ("count(*) > 1", None, "."),
         ("CAST(a AS blob) = 1", 10, "not a type"),
         ("CAST(a AS varchar(3)) = 'x'", None, "without arguments"),
@@ -173,7 +173,7 @@ def test_hundreds_of_terms_parse_and_thousands_are_refused() -> None:
     parsed = parse_where(" OR ".join(f"a = {n}" for n in range(250)))
 
     assert len(parsed.children()) == 250
-    with pytest.raises(PredicateError, match="more than 1000 words"):
+    with pytest.raises(PredicateError, match="more than 1000 tokens"):
         parse_where(" OR ".join(f"a = {n}" for n in range(300)))
 
 
@@ -233,7 +233,7 @@ def test_parameters_are_bound_by_order_or_name() -> None:
     assert repr(parse_expression("a = :x OR b = :x", {"x": None})) == repr(
         (a == lit(None)) | (b == lit(None))
     )
-    with pytest.raises(PredicateError, match="1 parameters and was given 0"):
+    with pytest.raises(PredicateError, match="1 parameter and was given 0"):
         parse_expression("a = ?")
 
 

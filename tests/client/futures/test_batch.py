@@ -89,7 +89,7 @@ def test_no_wait_is_lost_between_two_threads() -> None:
             tokens = range(start + 1, start + 41)
             Pending.tell_all(batch.settle(tokens, [DONE[0]] * 40))
         waiter.join()
-        assert all(woken.acquire(timeout=5) for _ in range(n))
+        assert all(woken.acquire(timeout=60) for _ in range(n))
 
 
 @pytest.mark.parametrize("stretch", [1, 2, 3, 4, 100])

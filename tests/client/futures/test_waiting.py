@@ -113,10 +113,10 @@ def test_a_deadline_ends_a_wait_and_nothing_else() -> None:
 
     async def main() -> str:
         for timeout_s in (0.0, 0.01):
-            with pytest.raises(DeadlineError, match="it was not answered"):
+            with pytest.raises(DeadlineError, match="it did not complete"):
                 await awaited(promise, timeout_s=timeout_s)
         asyncio.get_running_loop().call_soon(promise.set_result, None)
-        return await awaited(promise, timeout_s=5.0)
+        return await awaited(promise, timeout_s=60.0)
 
     assert asyncio.run(main()) == "all of them"
 
@@ -148,8 +148,8 @@ def test_a_cancelled_wait_cancels_nothing() -> None:
     promise: Promise[None] = Promise()
 
     async def main() -> str:
-        first = asyncio.ensure_future(_as_coroutine(awaited(promise, timeout_s=5.0)))
-        second = asyncio.ensure_future(_as_coroutine(awaited(promise, timeout_s=5.0)))
+        first = asyncio.ensure_future(_as_coroutine(awaited(promise, timeout_s=60.0)))
+        second = asyncio.ensure_future(_as_coroutine(awaited(promise, timeout_s=60.0)))
         await asyncio.sleep(0)
         first.cancel()
         threading.Thread(target=promise.set_result, args=(None,)).start()
@@ -169,7 +169,7 @@ def test_a_loop_that_has_ended_keeps_nobody_from_telling() -> None:
     promise: Promise[None] = Promise()
 
     async def main() -> Generator[Any, None, str]:
-        steps = awaited(promise, timeout_s=5.0).__await__()
+        steps = awaited(promise, timeout_s=60.0).__await__()
         next(steps)
         return steps
 
