@@ -1,5 +1,5 @@
 """Simulation of the ordering layer alone.
 
 Entry point: `run.run_order_seed`.
-Reading order: run, world, member, routers, faults.
+Reading order: run, world, system, spec, member, routers, faults.
 """

@@ -1,28 +1,25 @@
-"""The faults of a simulated order: what each kind does to an `OrderWorld`."""
+"""The faults of a simulated order: what each kind does to an `OrderSystem`."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING
 
 from crescando.testing.harness.faults import Fault
 from crescando.testing.ordering.routers import ROUTERS_MAX
+from crescando.testing.ordering.system import OrderSystem
 
-if TYPE_CHECKING:
-    from crescando.testing.ordering.world import OrderWorld
-
-Injection = Callable[["OrderWorld", random.Random, Fault], None]
+Injection = Callable[[OrderSystem, random.Random, Fault], None]
 
 
-def _crash_router(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _crash_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victim = rng.choice(world.alive("router"))
     if world.may_lose_router(victim):
         world.crash(victim, fault.kind)
 
 
-def _crash_member(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _crash_member(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victims = world.useful_members()
     if len(victims) > 1:
         victim = rng.choice(victims)
@@ -30,7 +27,7 @@ def _crash_member(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
         world.accuse_later(victim, fault.length_s)
 
 
-def _restart_member(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _restart_member(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victims = world.useful_members()
     if len(victims) > 1:
         victim = rng.choice(victims)
@@ -39,45 +36,45 @@ def _restart_member(world: OrderWorld, rng: random.Random, fault: Fault) -> None
         world.accuse_later(victim, fault.length_s)
 
 
-def _pause(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _pause(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.pause(rng.choice(world.living()), fault)
 
 
-def _pause_leader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _pause_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     leader = world.leader()
     if leader is not None:
         world.pause(leader, fault)
 
 
-def _partition(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _partition(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.partition(rng, fault, world.living())
 
 
-def _reset(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _reset(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.reset_sessions(rng, fault)
 
 
-def _half_open(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _half_open(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.half_open(rng, fault)
 
 
-def _repeat(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _repeat(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.repeat(rng, fault)
 
 
-def _slow(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _slow(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.slow(rng.choice(world.living()), fault, lambda: (rng.uniform(5.0, 60.0), rng.uniform(5.0, 60.0)))
 
 
-def _slow_reader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _slow_reader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.slow(rng.choice(world.living()), fault, lambda: (rng.uniform(50.0, 200.0), 1.0))
 
 
-def _clock_drift(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _clock_drift(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.drift_clock(rng.choice(world.living()), rng.choice((0.25, 0.5, 2.0, 4.0)), fault)
 
 
-def _clock_jump(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _clock_jump(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victim = rng.choice(world.living())
     if rng.random() < 0.5:
         world.nodes[victim].pause()
@@ -85,36 +82,36 @@ def _clock_jump(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
     world.jump_clock(victim, rng.choice((0.1, 1.0, 3600.0)), fault)
 
 
-def _hold(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _hold(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victims = world.useful_members()
     if victims:
         world.hold(rng.choice(victims), fault)
 
 
-def _stuck(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _stuck(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victims = world.useful_members()
     if len(victims) > 1:
         world.get_stuck(rng.choice(victims), fault)
 
 
-def _suspect(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _suspect(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victims = world.useful_members()
     if len(victims) > 1:
         accuser, victim = rng.sample(victims, 2)
         world.suspect_wrongly(accuser, victim, fault)
 
 
-def _usurp(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _usurp(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     # What the old leader alone votes for must be several instances.
     world.press(rng, 0.1)
     world.usurp(fault)
 
 
-def _part_routers(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _part_routers(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     world.part_routers(rng, fault)
 
 
-def _deaf_leader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Let the leader not notice that its sessions with the routers are over; members come to it again."""
     leader = world.leader()
     faithful = [member for member in world.useful_members() if rng.random() < 0.5]
@@ -158,14 +155,14 @@ def _deaf_leader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
     watch()
 
 
-def _restart_router(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _restart_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     victim = rng.choice(world.alive("router"))
     if world.may_lose_router(victim):
         world.crash(victim, fault.kind)
         world.group.return_later(victim, fault.length_s / 2, stale=rng.random() < 0.3)
 
 
-def _add_router(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _add_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Start a router that stands by, and ask for it to be a member as soon as it can be reached."""
     if len(world.alive("router")) >= ROUTERS_MAX:
         return
@@ -178,16 +175,16 @@ def _add_router(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
     world.try_until(ask, fault, every_s=0.02)
 
 
-def _remove_router(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _remove_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     _remove(world, rng, fault, resizes=True)
 
 
-def _remove_wrongly(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _remove_wrongly(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Remove a live follower as if it had failed; it stops itself and returns as a new one."""
     _remove(world, rng, fault, resizes=False)
 
 
-def _remove(world: OrderWorld, rng: random.Random, fault: Fault, *, resizes: bool) -> None:
+def _remove(world: OrderSystem, rng: random.Random, fault: Fault, *, resizes: bool) -> None:
     def ask() -> bool:
         leader = world.leader()
         victims = [router for router in world.alive("router") if router != leader]
@@ -198,7 +195,7 @@ def _remove(world: OrderWorld, rng: random.Random, fault: Fault, *, resizes: boo
     world.try_until(ask, fault, every_s=0.05)
 
 
-def _remove_leader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _remove_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     resizes = rng.random() < 0.3
 
     def ask() -> bool:
@@ -208,7 +205,7 @@ def _remove_leader(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
     world.try_until(ask, fault, every_s=0.05)
 
 
-def _kill_in_change(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Begin a change, and crash the leader or another router before it is in force everywhere."""
     me = None
     if rng.random() < 0.5 and len(world.alive("router")) < ROUTERS_MAX:
@@ -243,7 +240,7 @@ def _kill_in_change(world: OrderWorld, rng: random.Random, fault: Fault) -> None
     world.try_until(ask, None, every_s=0.02)
 
 
-def _isolated_change(world: OrderWorld, rng: random.Random, fault: Fault) -> None:
+def _isolated_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     """Cut the leader off from the routers, and ask that one to remove another (it must not succeed alone)."""
     leader = world.leader()
     others = [router for router in world.alive("router") if router != leader]

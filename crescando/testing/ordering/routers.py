@@ -9,30 +9,42 @@ from __future__ import annotations
 
 import random
 from collections.abc import Iterator
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
+from crescando.routing.base import Config
 from crescando.routing.ecast.router import Router
 from crescando.testing.checks.trace import RecordedBroadcast
+from crescando.testing.harness.factories import Factories
+from crescando.testing.harness.world import World
+from crescando.testing.ordering.member import Member
+from crescando.testing.ordering.spec import OrderSpec
 from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.testing.ordering.world import OrderWorld
 
 ROUTERS_MAX = 7
 LEAST_ROUTERS = 2
 
 
+class RoutedWorld(World):
+    """A world with a router group and the members that it serves. Subclasses set the attributes."""
+
+    spec: OrderSpec
+    factories: Factories
+    genesis: Config
+    group: RouterGroup
+    members: dict[ProcessId, Member]
+
+
 class RouterGroup:
-    """The routers of one `OrderWorld`.
+    """The routers of one `RoutedWorld`.
 
     Parameters
     ----------
-    world : OrderWorld
+    world : RoutedWorld
     """
 
-    def __init__(self, world: OrderWorld) -> None:
+    def __init__(self, world: RoutedWorld) -> None:
         self.world = world
         self.founders = tuple(ProcessId("router", f"r{i}", 1) for i in range(1, world.spec.routers + 1))
         self.uninformed: dict[ProcessId, None] = {}

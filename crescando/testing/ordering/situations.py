@@ -6,15 +6,13 @@ a schedule meant to bring it about.
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from crescando.consensus.base import Ballot
 from crescando.routing.ecast.messages import Batch, Deliver
+from crescando.routing.ecast.router import Router
+from crescando.testing.ordering.routers import RoutedWorld
 from crescando.types import ProcessId
-
-if TYPE_CHECKING:
-    from crescando.routing.ecast.router import Router
-    from crescando.testing.ordering.world import OrderWorld
 
 SITUATIONS = (
     "hole_at_takeover",
@@ -41,7 +39,7 @@ lives wishes to join and holds nothing yet; counted once a joiner.
 
 
 class Watch:
-    """Counts situations of one `OrderWorld`.
+    """Counts situations of one `RoutedWorld`.
 
     Attributes
     ----------
@@ -49,7 +47,7 @@ class Watch:
         The highest ballot of which a delivery was sent.
     """
 
-    def __init__(self, world: OrderWorld) -> None:
+    def __init__(self, world: RoutedWorld) -> None:
         self._world = world
         self.delivering: Ballot | None = None
         self._overtaken: set[Ballot] = set()

@@ -48,7 +48,7 @@ from crescando.testing.checks.workload import SCHEMA, Step, Workload
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.world import Pairs, World
-from crescando.testing.ordering.world import with_small_slices
+from crescando.testing.ordering.spec import with_small_slices
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import KeyRange, MessageKind, ProcessId
 
