@@ -37,9 +37,16 @@ def parser_of(
     parser = argparse.ArgumentParser(prog=prog, description=description)
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs: at most four minutes")
     parser.add_argument("--json", action="store_true", help="print only the JSON object")
-    parser.add_argument("--out", type=Path, help="write the JSON object to a file; plots go beside it")
     parser.add_argument(
-        "--only", nargs="+", choices=keys, default=keys, metavar=metavar, help="some measures"
+        "--out", type=Path, help="write the JSON object to this file, and plots to its directory"
+    )
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        choices=keys,
+        default=keys,
+        metavar=metavar,
+        help="run only these measurements: %(choices)s",
     )
     return parser
 

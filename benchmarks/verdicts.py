@@ -126,7 +126,7 @@ def judge(goals: Sequence[Goal], **detail: Any) -> Outcome:
     missed = [text for text in map(Goal.shortfall, goals) if text]
     return outcome(
         min(shares, default=None),
-        "the smallest share of: " + "; ".join(map(Goal.target, goals)),
+        "lowest ratio to target among: " + "; ".join(map(Goal.target, goals)),
         ok,
         goals={goal.what: goal.told() for goal in goals},
         **({"missed_by": missed} if missed else {}),

@@ -1,11 +1,10 @@
-"""A whole cluster over TLS: ``python -m benchmarks.cluster [--quick] [--json] [--out FILE]``.
+"""Benchmark a cluster over TLS: ``python -m benchmarks.cluster [--quick] [--json] [--out FILE]``.
 
-RB13's headline figures (§7.3, §7.4) in their own units: operating-system
-processes started by the launcher from a cluster file, tickets hash partitioned by
-rloc, three copies of each row, and operations with one equality predicate on
-rloc, complete when every affected process has executed them. All processes and
-the clients share this machine; everything is in memory. M1 … M6 are the ordering
-path alone over TLS, as ``python -m benchmarks.order`` measures it.
+The launcher starts one process per node on this machine. Tickets are held in memory, hash partitioned
+by rloc, with three replicas. Each operation has one equality predicate on rloc and completes when every
+affected process has executed it, as in sections 7.3 and 7.4 of the Rubberband paper.
+Keys: C1 throughput, C2 latency, C3 CPU cost, C4 other systems, C5 a larger table;
+M1 to M6 are those of ``python -m benchmarks.order``.
 """
 
 from __future__ import annotations
@@ -64,8 +63,8 @@ def setting(plan: Plan) -> dict[str, Any]:
         "copies": plan.replication,
         "partition": "hash of rloc",
         "tls": "1.3, mutual",
-        "operations": "rloc = ?; reads give five columns as row tuples, writes add to one column",
-        "calls": f"{plan.block} operations each, {plan.at_once} under way in each client",
+        "operations": "rloc = ?; reads return five columns as row tuples, writes increment one column",
+        "calls": f"{plan.block} operations each, {plan.at_once} in flight per client",
         "durability": "none: everything is in memory",
         "suspicion_s": SUSPICION_S,
     }
@@ -83,7 +82,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
             measure(plan, options.only, told)
         ordering = [key for key in ORDERING if key in options.only]
         if ordering:
-            progress("the ordering path alone")
+            progress("ordering layer")
             told |= run(
                 order.measure(
                     measures.QUICK if options.quick else measures.Plan(),

@@ -181,7 +181,7 @@ class Client:
         n_all, n, waits_ms = 0, 0, []
         last_s = begin_s
         while True:
-            while len(waiting) < at_once and time.perf_counter() < end_s:
+            while len(waiting) < at_once and (time.perf_counter() < end_s or not n):
                 keys = self._next(block)
                 waiting.append((time.perf_counter(), keys, submit(keys)))
             if not waiting:
@@ -221,7 +221,8 @@ class Client:
         waiter.start()
         n = 0
         end_s = settled_s + seconds
-        while (now_s := time.perf_counter()) < end_s and not failures:
+        # A stall can cover the whole window; percentiles need at least one sample.
+        while ((now_s := time.perf_counter()) < end_s or not waits_ms) and not failures:
             n_due = int((now_s - begin_s) * rate_s)
             if n_due > n:
                 keys = self._next(n_due - n)

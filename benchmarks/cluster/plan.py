@@ -57,8 +57,8 @@ class Plan:
     def unjudged(self, rows: int) -> str:
         """Say why a figure of this run does not count for C1, or ""."""
         if (self.routers, self.storages, self.replication) != (3, 4, 3):
-            return f"C1 is about 3 routers and 4 storage processes, not {self.routers} and {self.storages}"
-        return "" if rows in (ROWS, LARGE_ROWS) else f"C1 is about {ROWS:,} rows and this run has {rows:,}"
+            return f"C1 requires 3 routers and 4 storage processes, not {self.routers} and {self.storages}"
+        return "" if rows in (ROWS, LARGE_ROWS) else f"C1 requires {ROWS:,} rows; this run has {rows:,}"
 
 
 QUICK = Plan(large_rows=0, seconds=1.0, trials=3)

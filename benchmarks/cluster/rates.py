@@ -76,7 +76,9 @@ class Table:
         found = self.world.tell_first(do="total")["total"] - self._total
         written = sum(each["n"] for each in self.world.ask(do="written"))
         if found != written:
-            raise AssertionError(f"{written} rows were changed by writes that were answered, {found} are")
+            raise AssertionError(
+                f"{written} rows were changed by acknowledged writes, but the table shows {found}"
+            )
 
     # Outcomes.
 
@@ -118,7 +120,7 @@ class Table:
         told = {kind: _median(costs) for kind, costs in self.costs.items()}
         return outcome(
             told[WRITES]["us"],
-            "CPU microseconds of one write, all processes together; shares of each layer are told",
+            "CPU microseconds per write across all processes, with each layer's share",
             None,
             rows=self.rows,
             shares={
@@ -141,9 +143,7 @@ def _spent(world: World) -> Spent:
     plan = world.plan
     spent = {name: counted for name, counted in world.statistics().items() if "cpu_all_ms" in counted}
     if len(spent) != plan.routers + plan.storages + plan.supers:
-        raise AssertionError(
-            f"of the cluster's nodes only these answer, and no figure counts: {sorted(spent)}"
-        )
+        raise AssertionError(f"invalid run: only these nodes responded: {sorted(spent)}")
     for number, told in enumerate(world.ask(do="spent")):
         spent[f"client/{number}"] = told
     return spent

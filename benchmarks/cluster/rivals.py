@@ -150,7 +150,7 @@ def _postgres(
     try:
         rival.load(pa.concat_tables(pieces(n_rows, plan.seed)))
         if rival.rows_of(answers["keys"]) != answers["rows"]:
-            raise WrongAnswerError(f"{rival.name} gives other rows than the cluster")
+            raise WrongAnswerError(f"{rival.name} and the cluster returned different rows")
         rates: dict[str, dict[str, Any]] = {
             what: {name: spread(_timed(way, answers["pool"], plan), 0) for name, way in ways.items()}
             for what, ways in rival.ways().items()

@@ -1,9 +1,8 @@
-"""A store that scales, moves and heals: ``python -m benchmarks.elastic [--quick] [--json] [--out FILE]``.
+"""Benchmark scaling and repair: ``python -m benchmarks.elastic [--quick] [--json] [--out FILE]``.
 
-Redoes RB13 §7.3 to §7.7 at this machine's scale and draws the figures: R8 to
-R11 and R12 (with Fig. 13) as the paper numbers them, A3 with Figs. 14 and 15;
-A1 and A2 are what the store promises while rows move under a full mixed load.
-All processes are in one interpreter, embedded; everything is in memory.
+Repeats sections 7.3 to 7.7 of the Rubberband paper on an embedded, in-memory store and plots the results.
+R8 to R12 correspond to its figures 8 to 13, and A3 to figures 14 and 15. A1 and A2 check availability
+during range migration under a mixed load.
 """
 
 from __future__ import annotations

@@ -138,7 +138,7 @@ def point_reads(store: Any, model: Model, level: str, batch: int, seed: int = 1)
             rows = handle.result().rows()
             is_missing = not rows and key not in model.doomed
             if is_missing or len(rows) > 1 or any(row[0] != key for row in rows):
-                raise AssertionError(f"ticket {key} was asked for, and {rows} came")
+                raise AssertionError(f"a read of ticket {key} returned {rows}")
         return batch
 
     return Stream(f"{level} reads", step)

@@ -32,7 +32,7 @@ def draw(told: dict[str, Any], out: Path) -> dict[str, str]:
         ("A1", _trace, "4, 5, 4 storage processes, f = 3"),
         ("A2", _trace, "4, 5, 4 storage processes, f = 1"),
         ("A3", _trace, "Fig. 14: one and two of six killed"),
-        ("A3", _scatters, "Fig. 15: latency meanwhile"),
+        ("A3", _scatters, "Fig. 15: latency during repair"),
     ):
         if key in told and "error" not in told[key]:
             name = title.split(":")[0].replace(" ", "-").replace(",", "").replace(".", "").lower()

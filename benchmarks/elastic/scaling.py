@@ -137,7 +137,7 @@ def write_scaling(plan: Plan, table: pa.Table) -> Outcome:
     )
     return outcome(
         worst,
-        "each write is executed by exactly min(f, n) processes (RB13 §7.3)",
+        "each write is executed by exactly min(f, n) processes",
         not wrong,
         lines=_told(lines),
         wrong=wrong,
@@ -170,7 +170,7 @@ def read_scaling(plan: Plan, table: pa.Table) -> Outcome:
                     _compare(wrong, f"{what}, n = {n}", work.delivered, processes)
     return outcome(
         len(wrong),
-        "a read by key is executed by 1 process, any other by n / f, rounded up (RB13 §7.4)",
+        "a read by key is executed by 1 process, any other by n / f, rounded up",
         not wrong,
         lines=_told(lines),
         wrong=wrong,
@@ -205,7 +205,7 @@ def coverage(plan: Plan, table: pa.Table) -> Outcome:
                 wrong.append(f"{what}: a larger range went to fewer processes")
     return outcome(
         len(wrong),
-        f"from 1 (writes: {f}) process at c = 0 to n / f, rounded up (writes: {n}) at c = 1 (RB13 §7.5)",
+        f"from 1 (writes: {f}) process at c = 0 to n / f, rounded up (writes: {n}) at c = 1",
         not wrong,
         lines=_told(lines),
         wrong=wrong,

@@ -100,7 +100,7 @@ def elastic_throughput(plan: Plan, table: pa.Table) -> Outcome:
             }
     return outcome(
         len(failures),
-        "no operation fails while 1 process becomes many and many become 1 (RB13 §7.6.1)",
+        "no operation fails while scaling out from 1 process and back",
         not failures,
         width_s=WIDTH_S,
         traces=shown,
@@ -130,7 +130,7 @@ def elastic_latency(plan: Plan, table: pa.Table) -> Outcome:
     longest_s = max(took_ms for each in told.values() for _, took_ms in each) / 1e3
     return outcome(
         longest_s,
-        "no single write or snapshot read fails or takes more than 1 s (RB13 §7.6.2: up to 160 s)",
+        "no single write or snapshot read fails or takes more than 1 s (Rubberband paper: up to 160 s)",
         not streams.failures and longest_s <= STALL_S_MAX,
         points_s_ms=told,
         events=trace.events,
@@ -211,7 +211,7 @@ def two_of_six(plan: Plan, table: pa.Table) -> Outcome:
     )
     return outcome(
         silence_s,
-        f"no read fails or waits for more than {allowed_s:g} s; full replication comes back (RB13 §7.7)",
+        f"no read fails or waits for more than {allowed_s:g} s; full replication is restored",
         silence_s <= allowed_s and not wrong,
         failures=streams.failures[:5],
         rows_wrong=wrong,
@@ -237,7 +237,7 @@ def _until(condition: Callable[[], bool], timeout_s: float) -> None:
     end_s = time.monotonic() + timeout_s
     while not condition():
         if time.monotonic() > end_s:
-            raise RuntimeError(f"not within {timeout_s:g} s")
+            raise RuntimeError(f"timed out after {timeout_s:g} s")
         time.sleep(0.02)
 
 

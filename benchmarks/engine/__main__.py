@@ -1,9 +1,8 @@
-"""Shared scans beside their peers: ``python -m benchmarks.engine [--quick] [--json] [--out FILE]``.
+"""Benchmark shared scans: ``python -m benchmarks.engine [--quick] [--json] [--out FILE]``.
 
-A table of airline tickets of 47 columns and 350 bytes a row; batches of reads
-and writes by any predicate on ours, and the same by every peer in the way in
-which it is fastest: in one process, taking turns, with equal rows required.
-Prints one object with the keys E1 … E11.
+Runs batches of reads and writes on a table of airline tickets (47 columns, 350 bytes per row).
+Each system uses its fastest method. Systems alternate in one process and must return equal rows.
+Prints a JSON object with the keys E1 to E11.
 """
 
 from __future__ import annotations
@@ -80,11 +79,11 @@ def measure(plan: Plan, wanted: Sequence[str], out: Path) -> dict[str, Any]:
 
 def _pictures(stock: Stock, batches: dict[str, Any], out: Path) -> dict[str, Any]:
     """Measure the shared scan at many sizes of batch, and draw it beside E2's rivals."""
-    progress("sweep over sizes of batch")
+    progress("batch size sweep")
     swept = volume.sweep(stock, [n for n in SWEEP if n <= max(stock.plan.batches)])
     names = {name for entry in batches.values() for name in entry}
     others = {
-        f"crescando, {name}, texts" if name in reads.OURS else f"{name}, batch join, texts": {
+        f"crescando, {name}, strings" if name in reads.OURS else f"{name}, batch join, strings": {
             int(n): batches[n][name]["ms"]["median"] / 1e3 for n in batches
         }
         for name in sorted(names)

@@ -94,14 +94,15 @@ async def _closed_loop(
 
     async def client(number: int) -> None:
         place = number
-        while (sent_s := loop.time()) < end_s:
+        # A stall can cover the whole window; percentiles need at least one sample.
+        while (sent_s := loop.time()) < end_s or not latencies:
             key = keys[place % len(keys)]
             place += n_clients
             rows = (await read((key,))).rows()
             done_s = loop.time()
             if len(rows) != counts[key]:
                 raise AssertionError(f"{key} has {counts[key]} rows, and {len(rows)} were read")
-            if sent_s >= begin_s and done_s <= end_s:
+            if sent_s >= begin_s and (done_s <= end_s or not latencies):
                 latencies.append(1e3 * (done_s - sent_s))
 
     await asyncio.gather(*(client(number) for number in range(n_clients)))
@@ -153,7 +154,7 @@ class _Neighbours:
                         handles.extend(read.many([parameters[i % len(parameters)] for i in range(wanted)]))
                 for handle in handles:
                     if not len(handle.result()):
-                        raise AssertionError("a neighbour found no row, though its constants are a row's")
+                        raise AssertionError("a concurrent read did not find an existing row")
                 self.n_done += len(handles)
         except Exception as error:  # noqa: BLE001  # Raised again where the load is ended.
             self._error = error
@@ -197,7 +198,7 @@ def e10(stock: Stock) -> Outcome:
     p99_alone = float(np.percentile(alone, 99))
     goals = []
     for at_once in plan.others:
-        progress(f"E10: beside {at_once:,} others")
+        progress(f"E10: with {at_once:,} concurrent operations")
         with _Neighbours(stock, at_once) as others:
             waits(plan.seconds / 16)
             found = waits(plan.seconds)
@@ -206,7 +207,7 @@ def e10(stock: Stock) -> Outcome:
     flood = plan.flood
     if not plan.is_full:
         flood = min(flood, max(int(others.n_done / plan.seconds * 2 * plan.slow_s), plan.batch))
-    progress(f"E10: beside one client's {flood:,}")
+    progress(f"E10: with {flood:,} operations from one client")
     found = _beside_flood(stock, flood, waits)
     told[f"beside one client's {flood}"] = _percentiles(found)
     why = plan.unjudged() or ("" if flood == FLOOD else f"{flood:,} operations, not {FLOOD:,}")

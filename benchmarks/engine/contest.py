@@ -112,7 +112,7 @@ def require_equal(told: Mapping[str, Any]) -> None:
     first = next(iter(told))
     for name, value in told.items():
         if value != told[first]:
-            raise DisagreementError(f"{first} answers {told[first]!r}, {name} answers {value!r}")
+            raise DisagreementError(f"{first} returned {told[first]!r}, {name} returned {value!r}")
 
 
 HOPELESS = 8
@@ -155,7 +155,7 @@ def arrow_checksum(answer: pa.Table) -> tuple[int, str]:
     """
     op = answer.column("op").to_numpy()
     if len(op) > 1 and (np.diff(op) < 0).any():
-        raise DisagreementError("answers are not in the order of the operations")
+        raise DisagreementError("results are not in operation order")
     order = np.lexsort((answer.column("ticket_id").to_numpy(), op))
     state = hashlib.blake2b(op[order].astype(np.int64).tobytes(), digest_size=16)
     rows = pa.array(order)

@@ -64,7 +64,9 @@ def e9(stock: Stock) -> Outcome:
         memory_of_values={
             name: {how: round(size / raw, 2) for how, size in each.items()} for name, each in sizes.items()
         },
-        note="rivals' figures are their own accounts; ours is the larger of its own and the resident pages",
+        note=(
+            "other systems report their own usage; crescando's is the larger of reported and resident memory"
+        ),
         **stock.about(rivals),
     )
 

@@ -68,7 +68,7 @@ class Plan:
     def unjudged(self, wanted: int = GOAL_ROWS, rows: int | None = None) -> str:
         """Say why a figure of this run does not count for a goal about `wanted` rows, or ""."""
         held = self.rows if rows is None else rows
-        return "" if held == wanted else f"the goal is about {wanted:,} rows and this run has {held:,}"
+        return "" if held == wanted else f"the target applies to {wanted:,} rows; this run has {held:,}"
 
 
 QUICK = Plan(large_rows=GOAL_ROWS, trials=3, seconds=3.0, flood=100_000, slow_s=3.0, is_full=False)

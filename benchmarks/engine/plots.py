@@ -32,7 +32,7 @@ def draw(sweep: dict[str, Any], others: dict[str, dict[int, float]], out: Path) 
     from matplotlib import pyplot
 
     drawn = {}
-    for what, label in (("throughput", "operations per second"), ("cycle", "time of a batch in ms")):
+    for what, label in (("throughput", "operations per second"), ("cycle", "batch time (ms)")):
         figure, axes = pyplot.subplots(figsize=(7, 5))
         lines = {"crescando, 1 thread, arrays": sweep["cycle_s"], **others}
         for name, taken in lines.items():
@@ -44,7 +44,7 @@ def draw(sweep: dict[str, Any], others: dict[str, dict[int, float]], out: Path) 
                 sizes,
                 [_shown(what, n, limit_s) for n in sizes],
                 linestyle="--",
-                label=f"limit of memory, {width} a row",
+                label=f"memory bandwidth limit, {width} per row",
             )
         axes.set(xscale="log", yscale="log", xlabel="operations in a batch", ylabel=label)
         axes.set_title(f"point reads without an index, {sweep['rows']:,} rows")

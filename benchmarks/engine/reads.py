@@ -151,7 +151,7 @@ def e3(stock: Stock) -> Outcome:
         timings, told[kind] = _compare(stock, sides, ways, make, stock.plan.batch)
         for name, (must, hoped) in E3_GOALS[kind].items():
             goals.append(_best_goal(stock, f"{name}, {kind}", name, timings, (must, hoped)))
-    progress("E3: instants cut into days by hand")
+    progress("E3: timestamps bucketed by day")
     by_hand = {rival.name: rival.instants_by_hand() for rival in rivals}
     sides = _sides(stock, lambda side: side.spans)
     _, told["instants, rivals' rows and constants cut into days by hand"] = _compare(
@@ -181,12 +181,12 @@ def e11(stock: Stock) -> Outcome:
         goals,
         batch=n,
         kinds=told,
-        payload="ticket number and the text of 32 bytes",
+        payload="ticket number and a 32-byte string",
         **stock.about(list(rivals)),
     )
 
 
-_PAYLOAD = "five columns; Python values in, Arrow with real texts out, in the order of the operations"
+_PAYLOAD = "five columns; Python values in, Arrow with decoded strings out, in operation order"
 
 
 def _rivals(stock: Stock, *kinds: type[Rival]) -> list[Any]:

@@ -41,7 +41,7 @@ class Volume:
         plan = stock.plan
         self.n_rows = plan.large_rows
         first = tickets(min(PIECE_ROWS, self.n_rows), plan.seed)
-        progress(f"loading {self.n_rows:,} rows into 3 arcs of one engine")
+        progress(f"loading {self.n_rows:,} rows into 3 key ranges of one engine")
         self.side = EngineSide(first, arcs=ARCS)
         for place in range(1, -(-self.n_rows // PIECE_ROWS)):
             begin = place * PIECE_ROWS
@@ -128,8 +128,11 @@ def e7(stock: Stock) -> Outcome:
         threads=1,
         arcs=ARCS,
         timings={name: timing.told() for name, timing in timings.items()},
-        note="reads in scopes of one arc of three, and of the whole ring: the slower one counts",
-        paper="4,500 to 5,500 reads/s and 5,500 writes/s a process (RB13 §7.3, §7.4.1); context only",
+        note="the slower of reads on one of three key ranges and reads on the whole ring",
+        paper=(
+            "4,500 to 5,500 reads/s and 5,500 writes/s per process (Rubberband paper, 7.3 and 7.4.1); "
+            "context only"
+        ),
     )
 
 

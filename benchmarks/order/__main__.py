@@ -1,10 +1,8 @@
-"""The ordering path alone, beside its peers: ``python -m benchmarks.order [--quick] [--json] [--out FILE]``.
+"""Benchmark the ordering layer: ``python -m benchmarks.order [--quick] [--json] [--out FILE]``.
 
-Three routers of the product's own cores, destinations that do next to nothing,
-and clients with one awaitable for each put: as operating-system processes over
-mutual TLS and plain TCP, and all in one process. Nothing is durable: a put is
-acknowledged once it is stable, applied by every live destination of its three
-copies. Prints one object with the keys M1 … M9.
+Runs three routers, minimal destinations and clients that await each put, both as separate processes
+(over mutual TLS and plain TCP) and in one process. Nothing is durable: a put is acknowledged once it
+is stable, that is, applied by all live replicas out of three. Prints a JSON object with the keys M1 to M9.
 """
 
 from __future__ import annotations

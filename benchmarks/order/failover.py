@@ -29,7 +29,7 @@ INTERVAL_S = 0.1
 def _lead(fleet: Fleet) -> ProcessId:
     lead = fleet.lead
     if lead is None:
-        raise RuntimeError("nobody leads")
+        raise RuntimeError("there is no leader")
     return lead
 
 
@@ -173,7 +173,7 @@ async def trace(pause_s: float) -> dict[str, Any]:
             await asyncio.sleep(pause_s)
             note("start new router")
             await fleet.replace(victim)
-            note("it is a member")
+            note("router joined")
             await asyncio.sleep(pause_s)
         end_s = time.perf_counter()
         await stream.stop()

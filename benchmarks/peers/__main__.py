@@ -1,6 +1,6 @@
-"""Measure one peer: ``python -m benchmarks.peers --peer redis --in-flight 64``.
+"""Benchmark another replicated system: ``python -m benchmarks.peers --peer redis --in-flight 64``.
 
-Rules of the file: prints, measures nothing itself. Whatever happens, the peer is stopped.
+Starts its servers, prints the result as JSON, and stops them even if the run fails.
 """
 
 from __future__ import annotations
@@ -18,11 +18,17 @@ def main(arguments: list[str] | None = None) -> int:
     by_name = {peer.name: peer for peer in PEERS}
     parser = argparse.ArgumentParser(prog="python -m benchmarks.peers", description=__doc__)
     parser.add_argument("--peer", required=True, choices=by_name)
-    parser.add_argument("--in-flight", type=int, default=64, help="requests outstanding")
-    parser.add_argument("--payload", type=int, default=100, help="bytes of a value")
+    parser.add_argument("--in-flight", type=int, default=64, help="concurrent requests")
+    parser.add_argument("--payload", type=int, default=100, help="value size in bytes")
     parser.add_argument("--seconds", type=float, default=3.0)
-    parser.add_argument("--batch", type=int, default=1, help="writes in one request")
-    parser.add_argument("--kill-leader", type=int, default=0, metavar="TIMES", help="measure fail-over")
+    parser.add_argument("--batch", type=int, default=1, help="writes per request")
+    parser.add_argument(
+        "--kill-leader",
+        type=int,
+        default=0,
+        metavar="TIMES",
+        help="kill the leader this many times and measure failover",
+    )
     options = parser.parse_args(arguments)
     peer = by_name[options.peer]
     if reason := peer.available():

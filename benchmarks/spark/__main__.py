@@ -1,10 +1,9 @@
-"""Loads and extracts by Spark beside its peers: ``python -m benchmarks.spark [--quick] [--json]``.
+"""Benchmark Spark loads and extracts: ``python -m benchmarks.spark [--quick] [--json]``.
 
-A million airline tickets of 47 columns and 350 bytes, made by a Spark job, are
-loaded into a cluster of real processes over mutual TLS and extracted from it; Spark
-does the same with Parquet files and with PostgreSQL, over JDBC and by COPY. Sides
-take turns, and their rows must be equal in every column. Prints one object with
-the keys L1, L3 (loads, at one and three copies of each row), X1, X3 (extracts).
+Spark loads a million generated airline tickets (47 columns, 350 bytes per row) into a multi-process
+cluster over mutual TLS and extracts them again. It does the same with Parquet files and PostgreSQL
+(JDBC and COPY). Systems alternate and must return equal rows. Prints a JSON object with the keys
+L1 and L3 (loads with one and three replicas) and X1 and X3 (extracts).
 """
 
 from __future__ import annotations
@@ -81,7 +80,7 @@ def measure(plan: Plan, wanted: Sequence[str]) -> dict[str, Outcome]:
         folder = tempfile.mkdtemp(prefix="bench-spark-", dir=memory_folder(4 << 30))
         stack.callback(shutil.rmtree, folder, ignore_errors=True)
         spark = stack.enter_context(spark_session("bench-spark", [] if why else [DRIVER]))
-        progress(f"making {plan.rows:,} tickets")
+        progress(f"generating {plan.rows:,} tickets")
         frame = source(spark, plan, folder)
         peers: list[type[Side]] = [Parquet, *([] if why else [Jdbc, Copy])]
         for replication in copies:
@@ -152,9 +151,9 @@ def setting(plan: Plan) -> dict[str, Any]:
         "pyspark": version("pyspark"),
         "spark": "local, two tasks at a time; Java, workers and all servers share the machine's cores",
         "durability": "none on any side: everything is in memory",
-        "tls": "mutual TLS 1.3 between all processes of ours; none for peers",
+        "tls": "mutual TLS 1.3 between all crescando processes; none for other systems",
         "ours": f"real processes: {ROUTERS} routers, {SUPERS} super, 2 storage at f = 1 and 3 at f = 3",
-        "source": "Parquet files in memory, read anew by each load",
+        "source": "Parquet files in memory, reread by each load",
         **asdict(plan),
     }
 

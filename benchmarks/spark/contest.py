@@ -95,7 +95,7 @@ def compete(
             timing.extract_s.append(timed(extract, side, java, timing.extract_cpu_s))
             found = checksum(side.extract(), frame.schema)
             if found != expected:
-                raise DisagreementError(f"{side.name} gave {found} and was given {expected} (rows, checksum)")
+                raise DisagreementError(f"{side.name} returned {found}, expected {expected} (rows, checksum)")
     return timings, expected
 
 

@@ -62,7 +62,7 @@ def driver() -> str:
                 )
             except (OSError, subprocess.TimeoutExpired):
                 break
-    return "" if DRIVER.exists() else f"{DRIVER} is not there; apt-get install {DRIVER_PACKAGE}"
+    return "" if DRIVER.exists() else f"{DRIVER} was not found; apt-get install {DRIVER_PACKAGE}"
 
 
 def postgres_unavailable() -> str:

@@ -38,10 +38,10 @@ def judged(key: str, rates: Mapping[str, float], n_rows: int, **detail: Any) -> 
     detail = {"ratios": ratios, **detail}
     if key not in GOALS:
         return outcome(
-            ratios.get("JDBC"), "context: times the rate of JDBC, which keeps one copy", None, **detail
+            ratios.get("JDBC"), "context only: rate relative to JDBC, which is not replicated", None, **detail
         )
     unjudged = (
-        "" if n_rows == GOAL_ROWS else f"the goal is about {GOAL_ROWS:,} rows and this run has {n_rows:,}"
+        "" if n_rows == GOAL_ROWS else f"the target applies to {GOAL_ROWS:,} rows; this run has {n_rows:,}"
     )
     verb = "load" if key[0] == "L" else "extract"
     goals = [
@@ -61,4 +61,4 @@ def limit(side: Mapping[str, Any]) -> str:
         f"{kind} {seconds:.1f} s ({100 * seconds / (total or 1):.0f} %)" for kind, seconds in spent
     )
     took_s = side["seconds"]["median"]
-    return f"{total:.1f} s of processor in {took_s:.1f} s: {parts}"
+    return f"{total:.1f} s of CPU time in {took_s:.1f} s: {parts}"

@@ -1,9 +1,7 @@
-"""Tickets at any scale, as a Spark job: ``python -m benchmarks.tickets.spark_job --rows N --out DIR``.
+"""Generate tickets with Spark: ``python -m benchmarks.tickets.spark_job --rows N --out DIR``.
 
-Rules of the file: rows are drawn by `generate.tickets` and nowhere else. A table
-is cut into pieces of a fixed size, each with a seed of its own, so that a row
-follows from the seed and its number alone: neither from how many rows there are,
-nor from how many tasks draw them.
+Rows are generated in fixed-size chunks, each with its own seed. A row therefore depends only on the
+seed and its row number, not on the table size or the number of tasks.
 """
 
 from __future__ import annotations
@@ -88,13 +86,15 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
     parser = argparse.ArgumentParser(prog="python -m benchmarks.tickets.spark_job", description=__doc__)
     parser.add_argument("--rows", type=int, required=True)
-    parser.add_argument("--out", required=True, help="a folder, or any address that Spark can write to")
+    parser.add_argument("--out", required=True, help="output directory, or any URI that Spark can write to")
     parser.add_argument("--format", choices=("parquet", "csv"), default="parquet")
     parser.add_argument("--seed", type=int, default=1)
-    parser.add_argument("--partitions", type=int, default=0, help="files to write; by default one for a core")
+    parser.add_argument(
+        "--partitions", type=int, default=0, help="number of output files (default: one per core)"
+    )
     options = parser.parse_args(arguments)
     if options.rows < 0 or options.partitions < 0:
-        parser.error("--rows and --partitions are not negative")
+        parser.error("--rows and --partitions must not be negative")
     with spark_session("tickets") as spark:
         n_partitions = options.partitions or spark.sparkContext.defaultParallelism
         writer = spark_tickets(spark, options.rows, options.seed, n_partitions).write.mode("errorifexists")

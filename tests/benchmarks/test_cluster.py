@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import json
-import time
 from collections.abc import Iterator
+from types import SimpleNamespace
 
 import pytest
 
@@ -67,44 +67,38 @@ def test_an_answer_with_another_number_of_rows_makes_the_run_invalid(world: Worl
         table._closed(kind, 0.1)
 
 
-class _Part:
-    """Burns time itself, and has another part burn some."""
+def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
+    clock = SimpleNamespace(ns=0)
+    monkeypatch.setattr("crescando.runtime.metering.thread_time_ns", lambda: clock.ns)
+    monkeypatch.setattr("crescando.runtime.metering.process_time_ns", lambda: clock.ns)
 
-    def __init__(self, below: _Part | None = None) -> None:
-        self.below = below
+    def spend(ms):
+        clock.ns += ms * 1_000_000
 
-    def flush(self, now_s: float) -> None:
-        _burn()
-        if self.below is not None:
-            self.below.flush(now_s)
+    def flush():
+        spend(20)
+        below.flush()
 
-    def on_message(self, peer: str, message: str, now_s: float) -> None:
-        raise ValueError(message)
+    def fail():
+        spend(1)
+        raise ValueError("bad")
 
-
-def _burn() -> None:
-    end_s = time.thread_time() + 0.02
-    while time.thread_time() < end_s:
-        pass
-
-
-def test_a_meter_counts_each_layer_without_those_below_it() -> None:
-    below = _Part()
-    above = _Part(below)
+    below = SimpleNamespace(flush=lambda: spend(10))
+    above = SimpleNamespace(flush=flush, on_message=fail)
     meter = Meter()
     meter.watch("roles", above)
     meter.watch("ordering", below)
 
     for _ in range(3):
-        above.flush(0.0)
+        above.flush()
     with pytest.raises(ValueError, match="bad"):
-        above.on_message("p", "bad", 0.0)
-    time.sleep(0.1)
-    meter.scanning(_burn)()
-
-    # Burning ends a little late, and a meter that counts twice, or waiting, shows twice as much.
-    assert 60e6 <= meter.spent_ns["roles"] < 110e6
-    assert 60e6 <= meter.spent_ns["ordering"] < 110e6
-    assert 20e6 <= meter.spent_ns["engine"] < 38e6
-    counters = meter.counters()
-    assert counters["cpu_all_ms"] >= counters["cpu_roles_ms"] + counters["cpu_ordering_ms"]
+        above.on_message()
+    spend(5)
+    assert meter.counters() == {
+        "cpu_roles_ms": 61,
+        "cpu_ordering_ms": 30,
+        "cpu_transport_ms": 5,
+        "cpu_all_ms": 96,
+    }
+    meter.scanning(lambda: spend(7))()
+    assert meter.counters()["cpu_engine_ms"] == 7

@@ -103,19 +103,22 @@ def test_answers_out_of_the_operations_order_do_not_count() -> None:
 
 
 def test_sides_that_disagree_have_no_figures() -> None:
-    with pytest.raises(DisagreementError, match="theirs answers 7"):
+    with pytest.raises(DisagreementError, match="theirs returned 7"):
         contest({"ours": len, "theirs": lambda batch: len(batch) - (batch[0] == 1)}, [[0] * 8, [1] * 8], int)
     with pytest.raises(DisagreementError):
         fastest({"a": len, "b": sum}, [[0] * 8, [1] * 8], int)
 
 
-def test_a_way_that_is_hopeless_on_a_small_batch_is_not_tried_on_the_whole() -> None:
+def test_a_way_that_is_hopeless_on_a_small_batch_is_not_tried_on_the_whole(monkeypatch) -> None:
     tried: list[int] = []
 
     def slow(batch: list[int]) -> int:
         tried.append(len(batch))
-        return sum(i % 2 for i in range(200_000)) * 0 + len(batch)
+        return len(batch)
 
+    monkeypatch.setattr(
+        "benchmarks.engine.contest.timed", lambda side, batch: (100.0 if side is slow else 1.0, side(batch))
+    )
     assert fastest({"slow": slow, "quick": len}, [[1] * 2, [1] * 4], int) == "quick"
     assert set(tried) == {2}
 

@@ -11,14 +11,15 @@ from benchmarks.order.embedded import Embedded
 from benchmarks.order.load import Sample, Stream, awaitables, blocks, open_loop
 from benchmarks.order.verdicts import spread_of
 from benchmarks.verdicts import outcome, within
+from tests.scale import scaled
 
 
 async def _embedded(keeps: bool) -> tuple[list[Sample], Embedded]:
     async with Embedded(keeps=keeps) as store:
         samples = [
-            await awaitables([store.sender], in_flight=8, payload_bytes=100, seconds=0.5),
-            await blocks(store.sender, block=16, in_flight=4, payload_bytes=40, seconds=0.5),
-            await open_loop(store.sender, rate_s=500, payload_bytes=20, seconds=0.5),
+            await awaitables([store.sender], in_flight=8, payload_bytes=100, seconds=scaled(0.1, 0.5)),
+            await blocks(store.sender, block=16, in_flight=4, payload_bytes=40, seconds=scaled(0.1, 0.5)),
+            await open_loop(store.sender, rate_s=500, payload_bytes=20, seconds=scaled(0.1, 0.5)),
         ]
         await asyncio.sleep(0.02)
     return samples, store
@@ -84,12 +85,17 @@ def test_processes_over_tls_survive_the_loss_and_return_of_a_router() -> None:
     async def main() -> None:
         async with Fleet(Shape(storages=3)) as fleet:
             changed = await change_under_load(fleet, in_flight=16)
-            assert changed["rate_after_s"] > 0
+            routers = [str(process) for process in await fleet.reports() if process.role == "router"]
+            assert len(routers) == 3
+            assert changed["replaced"] not in routers
             stream = Stream(fleet.sender, in_flight=4)
-            lead = fleet.lead
-            assert lead is not None
+            while (lead := fleet.lead) is None:
+                await asyncio.sleep(0.01)
             fleet.kill(lead)
-            await asyncio.sleep(0.2)
+            n_before = len(stream.acks_s)
+            # More than were in flight, so some were ordered by the new leader.
+            while len(stream.acks_s) <= n_before + 4:
+                await asyncio.sleep(0.01)
             await stream.stop()
             await fleet.check()
 

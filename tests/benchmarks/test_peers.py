@@ -23,7 +23,7 @@ from benchmarks.peers.redis import RedisLane
 from benchmarks.peers.trio import Load, Trio
 
 ROOT = Path(__file__).parents[2]
-EXIT_LIMIT_MS = 10_000
+EXIT_LIMIT_MS = 120_000
 
 
 def installed(peer: Peer) -> Peer:

@@ -93,7 +93,7 @@ def test_goals_are_judged_at_a_million_rows(key: str, ours: float, rows: int, ok
     assert told["ratios"]["COPY"] == round(ours / 500, 3)
     assert ("limited_by" in told) == (ok is False)
     if ok is False:
-        assert told["limited_by"] == "4.0 s of processor in 2.0 s: storage 3.0 s (75 %), Java 1.0 s (25 %)"
+        assert told["limited_by"] == "4.0 s of CPU time in 2.0 s: storage 3.0 s (75 %), Java 1.0 s (25 %)"
 
 
 def test_a_rate_far_from_parquets_is_missed_whatever_jdbc_does() -> None:
