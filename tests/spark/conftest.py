@@ -61,9 +61,9 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
 
 def _missing() -> str:
     if not _HAS_PYSPARK:
-        return "pyspark is not installed (crescando[spark])"
+        return "Spark tests need pyspark: install crescando[spark]"
     found = java()
-    return "" if found.grade == "good" else f"{found.text}; {found.mend}"
+    return "" if found.grade == "good" else f"Spark tests need Java: {found.text}; {found.mend}"
 
 
 @pytest.fixture(scope="package")
@@ -79,6 +79,10 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         "spark.driver.host": "127.0.0.1",
         "spark.driver.bindAddress": "127.0.0.1",
         "spark.driver.memory": "1g",
+        # The JVM is too short-lived to repay the optimising compiler or a concurrent collector.
+        "spark.driver.extraJavaOptions": (
+            "-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m -XX:+UseSerialGC"
+        ),
         "spark.sql.shuffle.partitions": "2",
         "spark.sql.session.timeZone": "UTC",
         "spark.sql.warehouse.dir": str(folder / "warehouse"),

@@ -15,6 +15,7 @@ from crescando.errors import SpecError
 from crescando.nodes.doctor import Finding
 from crescando.spark import configure, doctor
 from crescando.spark.session import SETTINGS
+from tests.spark.conftest import PATIENCE_S
 
 
 def found(what: str) -> Finding:
@@ -25,6 +26,7 @@ def found(what: str) -> Finding:
 def plain(monkeypatch: pytest.MonkeyPatch) -> None:
     for name in ("SPARK_HOME", "SPARK_CONF_DIR", "PYSPARK_PYTHON", "PYSPARK_DRIVER_PYTHON"):
         monkeypatch.delenv(name, raising=False)
+    monkeypatch.setattr(doctor, "PYTHON_S", PATIENCE_S)
     # The python3 of this environment, whether or not that is activated.
     monkeypatch.setenv("PATH", f"{Path(sys.executable).parent}{os.pathsep}{os.environ['PATH']}")
 
@@ -51,6 +53,9 @@ def test_packages_that_do_not_fit_are_told(
     package: str, version: str | None, grade: str, text: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     there = importlib.metadata.version
+    # These two checks start subprocesses and have their own tests.
+    monkeypatch.setattr(doctor, "_java", tuple)
+    monkeypatch.setattr(doctor, "_interpreters", tuple)
 
     def told(asked: str) -> str:
         if asked != package:

@@ -24,7 +24,8 @@ from crescando.routing.rubberband.loads import Load
 from crescando.spark import load
 from crescando.spark.frames import _staged
 from crescando.spark.options import write_options
-from crescando.spark.writing import Staged, begin, commit, kept_alive, stage
+from crescando.spark.writing import Staged, abort, begin, commit, kept_alive, stage
+from tests.scale import full_only, scaled
 from tests.spark.conftest import PATIENCE_S
 from tests.spark.tables import fresh, keyed
 
@@ -130,7 +131,7 @@ def small_batches(spark: SparkSession) -> Iterator[None]:
     spark.conf.unset(setting)
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", scaled(["function"], WAYS))
 def test_a_task_that_fails_and_is_tried_again_counts_once(
     spark: SparkSession, at: dict[str, str], table: Table, tmp_path: Path, way: str
 ) -> None:
@@ -140,7 +141,7 @@ def test_a_task_that_fails_and_is_tried_again_counts_once(
     assert ids(table) == list(range(N))
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", scaled(["source"], WAYS))
 def test_a_job_that_fails_loads_nothing(
     spark: SparkSession, at: dict[str, str], table: Table, way: str
 ) -> None:
@@ -151,7 +152,7 @@ def test_a_job_that_fails_loads_nothing(
     assert load(frame(spark), table.name, **at).inserted == N
 
 
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", scaled(["source"], WAYS))
 def test_workers_that_are_killed_count_once(
     spark: SparkSession, at: dict[str, str], table: Table, tmp_path: Path, way: str
 ) -> None:
@@ -171,6 +172,7 @@ def last_waits(go: str, batches: Batches) -> Iterator[Any]:
     yield from batches
 
 
+@full_only
 def test_tasks_that_stage_rows_keep_their_load(
     spark: SparkSession, store: Store[Cluster], at: dict[str, str], table: Table, tmp_path: Path
 ) -> None:
@@ -188,16 +190,25 @@ def test_tasks_that_stage_rows_keep_their_load(
 
 
 def test_a_driver_that_waits_for_its_tasks_keeps_its_load_and_one_that_is_gone_does_not(
-    spark: SparkSession, store: Store[Cluster], at: dict[str, str], table: Table
-) -> None:
-    options = write_options({**at, "table": table.name, "lease_s": 6.0})
+    spark, store, at, table, monkeypatch
+):
+    # A long lease with frequent renewals cannot expire during a stall.
+    options = write_options({**at, "table": table.name})
+    monkeypatch.setattr("crescando.spark.writing.PER_LEASE", options.lease_s / 0.05)
     ticket = begin(options, frame(spark).schema)
     with kept_alive(options, ticket):
-        while _loads(store, table)[0].renewals < 5:
-            time.sleep(0.05)
+        _wait_until(lambda: _loads(store, table)[0].renewals >= 5)
+    _wait_until(lambda: all(thread.name != "crescando-lease" for thread in threading.enumerate()))
+    abort(options, ticket)
+
+    begin(write_options({**at, "table": table.name, "lease_s": 2.0}), frame(spark).schema)
+    _wait_until(lambda: not _loads(store, table))
+
+
+def _wait_until(condition):
     end_s = time.monotonic() + PATIENCE_S
-    while _loads(store, table):
-        assert time.monotonic() < end_s, "it does not end"
+    while not condition():
+        assert time.monotonic() < end_s, "timed out"
         time.sleep(0.05)
 
 

@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 import pytest
 
 from examples import spark_flights
+from tests.scale import full_only
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame, SparkSession
@@ -24,6 +25,7 @@ def test_the_pipeline_differs_in_nothing(spark: SparkSession, tmp_path: Path) ->
     assert spark_flights.run(spark, tmp_path, N_FLIGHTS) == 0
 
 
+@full_only
 def test_one_value_that_is_loaded_wrongly_is_told(
     spark: SparkSession,
     tmp_path: Path,

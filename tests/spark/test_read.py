@@ -19,6 +19,7 @@ from crescando import Store, col
 from crescando.cluster.embedded import Cluster
 from crescando.errors import PredicateError, UnknownTableError
 from crescando.spark import extract
+from tests.scale import scaled
 from tests.spark.tables import COLUMNS, comparable, every_type, fresh, hard_rows, keyed
 
 if TYPE_CHECKING:
@@ -177,7 +178,7 @@ def test_an_extract_during_writes_equals_one_position(
     is_over = threading.Event()
 
     def write() -> None:
-        while not is_over.is_set():
+        while not is_over.wait(0.01):
             moving.update(col("id") >= 0, {"amount": col("amount") + 1}).result()
 
     writer = threading.Thread(target=write)
@@ -211,25 +212,26 @@ def test_a_frame_that_is_used_after_its_lease_says_so(
     time.sleep(0.5)
 
     with pytest.raises(
-        PySparkException, match=r"the pinned snapshot is over.*call load\(\) or extract\(\) again"
+        PySparkException, match=r"the pinned snapshot has expired.*call load\(\) or extract\(\) again"
     ):
         frame.collect()
 
 
-@pytest.mark.parametrize(
-    ("options", "text"),
-    [
-        ({"table": "nowhere"}, "UnknownTableError: no table is named 'nowhere'"),
-        ({"colums": "id"}, "SpecError: unknown option 'colums'; did you mean 'columns'"),
-        ({"columns": "id,nam"}, "UnknownColumnError: table .* has no column 'nam'; did you mean 'name'"),
-        ({"where": "id >"}, "PredicateError"),
-        ({"where": "idd > 5"}, "UnknownColumnError: .*'idd'"),
-        ({"where": "name > 5"}, "TypeMismatchError"),
-        ({"tls": "/nowhere/client.pem"}, "CredentialsError: /nowhere/client.pem"),
-        ({"url": "127.0.0.1:1"}, "SpecError: the address of a cluster is crescando://"),
-        ({"url": "crescando://127.0.0.1:1", "timeout_s": "0.5"}, "DeadlineError: no router of the cluster"),
-    ],
-)
+BAD_READS = [
+    ({"table": "nowhere"}, "UnknownTableError: table 'nowhere' does not exist"),
+    ({"colums": "id"}, "SpecError: unknown option 'colums'; did you mean 'columns'"),
+    ({"columns": "id,nam"}, "UnknownColumnError: table .* has no column 'nam'; did you mean 'name'"),
+    ({"where": "id >"}, "PredicateError"),
+    ({"where": "idd > 5"}, "UnknownColumnError: .*'idd'"),
+    ({"where": "name > 5"}, "TypeMismatchError"),
+    ({"tls": "/nowhere/client.pem"}, "CredentialsError: /nowhere/client.pem"),
+    ({"url": "127.0.0.1:1"}, "SpecError: a cluster URL must have the form crescando://"),
+    ({"url": "crescando://127.0.0.1:1", "timeout_s": "0.5"}, "DeadlineError: no router of the cluster"),
+]
+
+
+# Sampled because Spark restarts a Python worker after each error.
+@pytest.mark.parametrize(("options", "text"), scaled(BAD_READS[0:5:4], BAD_READS))
 def test_a_read_that_cannot_be_says_why_in_its_first_line(
     spark: SparkSession, at: dict[str, str], table: str, options: dict[str, str], text: str
 ) -> None:

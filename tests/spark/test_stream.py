@@ -10,6 +10,7 @@ from pyspark.errors import StreamingQueryException
 
 from crescando import Store, Table
 from crescando.cluster.embedded import Cluster
+from tests.scale import full_only
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
@@ -84,6 +85,7 @@ def test_an_epoch_that_is_tried_again_is_shown_once(stream: Stream) -> None:
     assert stream.ids() == list(range(30))
 
 
+@full_only
 def test_a_query_on_a_new_checkpoint_is_another_one(stream: Stream) -> None:
     """Its epochs begin at 0 again; they are not taken for those of the first one."""
     stream.add(0, 5)
@@ -93,6 +95,7 @@ def test_a_query_on_a_new_checkpoint_is_another_one(stream: Stream) -> None:
     assert stream.ids() == list(range(5))
 
 
+@full_only
 def test_a_job_that_is_named_is_one_whatever_its_checkpoint(stream: Stream) -> None:
     stream.add(0, 5)
     stream.run(job="feed")
@@ -100,6 +103,7 @@ def test_a_job_that_is_named_is_one_whatever_its_checkpoint(stream: Stream) -> N
     assert stream.ids() == list(range(5))
 
 
+@full_only
 def test_an_epoch_that_fails_shows_nothing_and_is_told(stream: Stream) -> None:
     stream.add(0, 5)
     stream.run()
@@ -113,6 +117,7 @@ def test_an_epoch_that_fails_shows_nothing_and_is_told(stream: Stream) -> None:
     assert stream.ids() == list(range(9))
 
 
+@full_only
 def test_what_a_try_without_any_result_has_left_is_dropped_by_the_next(
     stream: Stream, store: Store[Cluster]
 ) -> None:

@@ -25,6 +25,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from crescando.spark import extract, load, lookup, table_schema, update_from
+from tests.scale import full_only, scaled
 from tests.spark.tables import fresh, keyed
 
 if TYPE_CHECKING:
@@ -82,7 +83,7 @@ def test_rows_whose_key_exists_follow_the_rule(spark: SparkSession, at: dict[str
     replaced = load(frame(spark, rows(10, 2, 10)), table.name, rule="replace", **at)
     assert (replaced.inserted, replaced.replaced) == (5, 5)
     assert there(table) == rows(10) + rows(10, 2, 10)
-    with pytest.raises(LoadConflictError, match=r"3 rows have keys .* the smallest: \(17,\)") as told:
+    with pytest.raises(LoadConflictError, match=r"3 rows have keys .*smallest: \(17,\)") as told:
         load(frame(spark, rows(10, 3, 17)), table.name, **at)
     assert told.value.n_conflicts == 3
     with pytest.raises(PySparkException, match="LoadConflictError: 3 rows have keys"):
@@ -91,7 +92,7 @@ def test_rows_whose_key_exists_follow_the_rule(spark: SparkSession, at: dict[str
 
 
 def test_a_key_that_a_load_has_twice_is_told(spark: SparkSession, at: dict[str, str], table: Table) -> None:
-    with pytest.raises(LoadConflictError, match=r"the load itself has already, the smallest: \(4,\)"):
+    with pytest.raises(LoadConflictError, match=r"repeated in the load \(smallest: \(4,\)"):
         load(frame(spark, [*rows(50), (4, 1, "again")]), table.name, **at)
     assert there(table) == []
 
@@ -138,7 +139,7 @@ def test_an_overwrite_is_seen_wholly_old_or_wholly_new(
     def look() -> None:
         with store.session(fresh("looker")) as session:
             looked = session.table(table.name)
-            while not is_over.is_set():
+            while not is_over.wait(scaled(0.01, 0)):
                 amounts = looked.select(["amount"]).column("amount")
                 seen.append((len(amounts), set(amounts)))
 
@@ -169,7 +170,7 @@ BAD_FRAMES = [
 ]
 
 
-@pytest.mark.parametrize(("schema", "row", "error", "text"), BAD_FRAMES)
+@pytest.mark.parametrize(("schema", "row", "error", "text"), scaled(BAD_FRAMES[:1], BAD_FRAMES))
 def test_a_frame_that_does_not_fit_is_refused_on_the_driver(
     spark: SparkSession,
     at: dict[str, str],
@@ -218,25 +219,27 @@ def test_a_place_that_is_none_is_told(
         load(one, table.name)
 
 
+@full_only
 def test_a_job_of_no_name_is_told(spark: SparkSession, at: dict[str, str], table: Table) -> None:
     one = frame(spark, rows(1))
-    with pytest.raises(StatementError, match="job is a name of 1 to"):
+    with pytest.raises(StatementError, match="job must be a name of 1 to"):
         load(one, table.name, job="x" * 1000, **at)
     with pytest.raises(PySparkException, match="option job must be a non-empty string"):
         save(one, at, table, job=" ")
 
 
-@pytest.mark.parametrize(
-    ("mode", "options", "text"),
-    [
-        ("ignore", {}, 'cannot be written in the "Ignore" mode'),
-        ("errorifexists", {}, 'cannot be written in the "ErrorIfExists" mode'),
-        ("overwrite", {}, "confirm it with the option confirm_overwrite="),
-        ("append", {"write": "overwrite"}, "confirm it with the option confirm_overwrite="),
-        ("append", {"path": "x"}, "paths are not supported"),
-        ("append", {"rul": "keep"}, "did you mean 'rule'"),
-    ],
-)
+BAD_MODES = [
+    ("ignore", {}, 'cannot be written in the "Ignore" mode'),
+    ("errorifexists", {}, 'cannot be written in the "ErrorIfExists" mode'),
+    ("overwrite", {}, "confirm it with the option confirm_overwrite="),
+    ("append", {"write": "overwrite"}, "confirm it with the option confirm_overwrite="),
+    ("append", {"path": "x"}, "paths are not supported"),
+    ("append", {"rul": "keep"}, "did you mean 'rule'"),
+]
+
+
+# Sampled because Spark restarts a Python worker after each error.
+@pytest.mark.parametrize(("mode", "options", "text"), scaled(BAD_MODES[1:3], BAD_MODES))
 def test_a_mode_that_is_none_is_told(
     spark: SparkSession, at: dict[str, str], table: Table, mode: str, options: dict[str, str], text: str
 ) -> None:

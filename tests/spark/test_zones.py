@@ -18,6 +18,7 @@ from crescando import Store
 from crescando.cluster.embedded import Cluster
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spark import extract, load
+from tests.scale import scaled
 from tests.spark.tables import fresh
 
 if TYPE_CHECKING:
@@ -26,7 +27,11 @@ if TYPE_CHECKING:
 SESSIONS = ("UTC", "America/New_York", "Australia/Lord_Howe")
 MACHINES = ("UTC", "Europe/Zurich", "America/St_Johns")
 PROCESSES = ("UTC", "Asia/Kathmandu", "America/New_York", "Europe/Zurich")
-COMBINATIONS = list(product(SESSIONS, MACHINES, PROCESSES))
+COMBINATIONS = scaled(
+    # Three different zones, so that confusing any two of them changes the result.
+    [("Australia/Lord_Howe", "America/St_Johns", "Asia/Kathmandu")],
+    list(product(SESSIONS, MACHINES, PROCESSES)),
+)
 
 UTC = datetime.UTC
 EPOCH = datetime.datetime(1970, 1, 1, tzinfo=UTC)
