@@ -34,8 +34,8 @@ def test_values_are_typed_and_departure_has_its_minute() -> None:
     assert (first["dep_delay"], first["cancelled"], first["status"]) == (2, False, "flown")
 
 
-def test_missing_distribution_is_named_with_its_extra(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_missing_distribution_is_named_with_its_install_command(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "DISTRIBUTION", "no-such-flights")
 
-    with pytest.raises(SpecError, match=r"crescando\[demo\]"):
+    with pytest.raises(SpecError, match="pip install no-such-flights"):
         load_flights()
