@@ -86,7 +86,7 @@ def test_what_is_no_name_is_told(store: Store[Cluster], table: Table) -> None:
     with pytest.raises(RefusedError, match="requires a valid job name and epoch"):
         ended(store, ticket, range(1))
     named = store.begin_load(table.name, job="other", epoch=1).ticket
-    with pytest.raises(StatementError, match="job 'other'; .*only for a load begun with AT_COMMIT"):
+    with pytest.raises(StatementError, match=r"job 'other'; .*only for a load begun with AT_COMMIT"):
         store.resume_load(named, job="another", epoch=1)
     store.resume_load(named).abort()
     with pytest.raises((LoadGoneError, RefusedError)):
