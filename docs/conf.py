@@ -28,6 +28,8 @@ autodoc_preserve_defaults = True
 python_maximum_signature_line_length = 100
 napoleon_google_docstring = False
 napoleon_use_ivar = True
+napoleon_use_rtype = False
+strip_signature_backslash = True  # Keeps the underscore of the parameter super_.
 toc_object_entries_show_parents = "hide"
 
 html_theme = "furo"
