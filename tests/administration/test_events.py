@@ -18,6 +18,7 @@ from crescando.roles.supervisor.history import EVENTS_MAX, History
 from crescando.routing.rubberband.happenings import Dropped, Ended, Event, Happening, Joined, TableChanged
 from crescando.routing.rubberband.messages import MessageId
 from crescando.types import ProcessId
+from tests.scale import scaled
 
 U1, U2, U3 = (ProcessId("super", f"u{n}", 1) for n in (1, 2, 3))
 CLIENT = ProcessId("client", "administration", 1)
@@ -160,7 +161,7 @@ def test_how_a_change_ended_is_known() -> None:
     assert done is not None
     assert (done.position, done.what) == (3, Ended(first))
     assert dropped is not None
-    assert told(dropped.what) == "change 2 of client/administration#1 is dropped: why not"
+    assert told(dropped.what) == "change 2 of client/administration#1 was dropped: why not"
 
 
 def test_whoever_waits_is_woken_and_the_end_ends_all() -> None:
@@ -178,7 +179,7 @@ def test_whoever_waits_is_woken_and_the_end_ends_all() -> None:
     assert world.seen() == pairs(1), "what is known can be read yet"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_with_real_histories_nothing_is_missed_or_told_twice(seed: int) -> None:
     rng = random.Random(seed)
     world = Scripted(U1, U2, U3)

@@ -26,6 +26,7 @@ from crescando.routing.rubberband.messages import (
 )
 from crescando.routing.rubberband.placement import Weights, cut, loads
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
+from tests.scale import scaled
 
 S1, S2, S3, S4, S5, S6 = (ProcessId("storage", f"s{i}", 1) for i in range(1, 7))
 SUPERS = tuple(ProcessId("super", f"u{i}", 1) for i in range(1, 4))
@@ -126,9 +127,9 @@ def test_several_are_planned_one_behind_the_other() -> None:
 REFUSALS: dict[str, tuple[tuple[Any, ...], dict[str, Any], str]] = {
     "nobody stands by": (("expand",), {}, "on standby; start one"),
     "nobody stands by to replace": (("replace", "s1"), {}, "on standby; start one"),
-    "an unknown process": (("contract", "s9"), {}, "is called s9; there are storage/s1"),
-    "another role": (("contract", "router/r1"), {}, "is called router/r1"),
-    "an old incarnation": (("contract", ProcessId("storage", "s1", 0)), {}, "is called storage/s1#0"),
+    "an unknown process": (("contract", "s9"), {}, "is named s9; available: storage/s1"),
+    "another role": (("contract", "router/r1"), {}, "is named router/r1"),
+    "an old incarnation": (("contract", ProcessId("storage", "s1", 0)), {}, "is named storage/s1#0"),
     "a position that is taken": (("rebalance", "s2"), {"at": 0}, "ring position 0 is taken by storage/s1#1"),
     "by one with a position": (("replace", "s1"), {"by": "s2"}, "storage/s2#1 already has a ring position"),
     "expanded by one with a position": (("expand", "s2"), {}, "storage/s2#1 already has a ring position"),
@@ -152,7 +153,7 @@ def test_what_cannot_be_is_refused_with_its_reason(name: str) -> None:
 def test_no_process_leaves_a_ring_of_as_many_as_copies() -> None:
     world = World(replication=4, standbys=())
 
-    assert "4 replicas need as many processes" in world.plan("contract", "s1").refusal
+    assert "too few processes would remain for 4 replicas" in world.plan("contract", "s1").refusal
 
 
 def test_by_force_it_leaves_and_what_is_missing_then_is_warned_of() -> None:
@@ -175,7 +176,7 @@ def test_who_would_leave_a_range_to_the_failed_stays_unless_it_is_forced() -> No
     world = World(standbys=())
     world.fail(S3)
 
-    assert "replace what has failed first, or force it" in world.plan("contract", S2).refusal
+    assert "replace the failed processes first, or force it" in world.plan("contract", S2).refusal
     assert not world.plan("contract", S2, force=True).refusal
     assert not world.plan("contract", S3).refusal
 
@@ -188,7 +189,7 @@ def test_one_that_was_replaced_is_not_replaced_again() -> None:
     world.end()
 
     assert (
-        "storage/s2#1 has no ring position: it was replaced or stands by"
+        "storage/s2#1 has no ring position: it was replaced or is on standby"
         in world.plan("replace", "s2").refusal
     )
     assert standbys(world.config) == (S2, S6)
@@ -221,7 +222,7 @@ def test_a_heavy_position_is_warned_of() -> None:
     plan = plan_for(Wish("expand"), World().config, weights)
 
     (warning,) = plan.warnings
-    assert "position 0x0000000000000007 alone holds 500 rows, more than 1/10 of all" in warning
+    assert "position 0x0000000000000007 alone holds 500 rows, more than 1/10 of the total" in warning
 
 
 @pytest.mark.parametrize(
@@ -230,9 +231,9 @@ def test_a_heavy_position_is_warned_of() -> None:
         (("shrink", "s1"), "unknown action 'shrink'"),
         (("contract",), "contract requires a process"),
         (("contract", 7), "must be a process or its name"),
-        (("contract", "s1", 5), "contract takes no at"),
-        (("expand", None, 5, "s2"), "expand takes no by"),
-        (("replace", "s1", None, None, True), "replace takes no force"),
+        (("contract", "s1", 5), "contract does not accept the argument 'at'"),
+        (("expand", None, 5, "s2"), "expand does not accept the argument 'by'"),
+        (("replace", "s1", None, None, True), "replace does not accept the argument 'force'"),
         (("contract", "s1", None, None, "yes"), "force must be True or False"),
         (("expand", None, "5"), "an integer"),
         (("expand", None, True), "an integer"),
@@ -257,7 +258,7 @@ def test_a_node_that_came_back_is_meant_as_it_is_now() -> None:
     assert identify("storage/s2#1", [S1, S2, again]) == S2
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(scaled(4, 10)))
 def test_plans_say_what_they_move_to_the_row(seed: int) -> None:
     rng = random.Random(seed)
     world = World(replication=rng.choice((1, 2, 3)))

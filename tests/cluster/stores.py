@@ -31,6 +31,17 @@ def with_counters(**processes: int) -> crescando.Store:
     return store
 
 
+def events_until(store, is_complete):
+    """Return the cluster's events, waiting until they satisfy `is_complete`."""
+    seen = []
+    stream = store.cluster.events(timeout_s=120)
+    while not is_complete(seen):
+        seen.append(next(stream).what)
+    # Include any surplus events, so that callers can assert exact counts.
+    again = [event.what for event in store.cluster.events(timeout_s=0.3)]
+    return max(seen, again, key=len)
+
+
 @contextmanager
 def standstill(store: crescando.Store) -> Iterator[None]:
     """Let nothing happen inside a store: its loop waits until the block ends."""
@@ -38,10 +49,10 @@ def standstill(store: crescando.Store) -> Iterator[None]:
 
     def stand() -> None:
         stands.set()
-        go_on.wait(30)
+        go_on.wait(300)
 
     store.cluster._loop.hand_over(stand)
-    assert stands.wait(10)
+    assert stands.wait(120)
     try:
         yield
     finally:

@@ -28,7 +28,7 @@ from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.rubberband.happenings import Began, Dropped, Joined, Left, TableChanged
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
-from tests.cluster.stores import COUNTERS, N_COUNTERS, with_counters
+from tests.cluster.stores import COUNTERS, N_COUNTERS, events_until, with_counters
 from tests.cluster.test_failures import wait_for
 
 SECONDS = 60.0
@@ -82,7 +82,7 @@ def test_a_status_tells_everything_and_reads_well(store: crescando.Store[Cluster
 
 
 def test_a_status_names_who_failed_and_what_lacks_copies() -> None:
-    timing = SuperTiming(suspicion_s=0.5, ping_s=0.1)
+    timing = SuperTiming(suspicion_s=30.0, ping_s=0.1)
     spec = ClusterSpec(routers=1, storages=3, supers=3, replication=2, super_=timing)
     with crescando.open(spec=spec, seed=1) as store:
         store.cluster.kill("s2")
@@ -154,8 +154,8 @@ def test_one_heavy_position_is_warned_of() -> None:
 
 WRONG: dict[str, tuple[Callable[[Cluster], Move], str]] = {
     "nobody stands by": (lambda cluster: cluster.expand(), "start one"),
-    "an unknown process": (lambda cluster: cluster.contract("s17"), "is called s17"),
-    "no storage process": (lambda cluster: cluster.replace("router/r1"), "is called router/r1"),
+    "an unknown process": (lambda cluster: cluster.contract("s17"), "is named s17"),
+    "no storage process": (lambda cluster: cluster.replace("router/r1"), "is named router/r1"),
     "a position that is taken": (lambda cluster: cluster.rebalance("s2", at=0), "is taken by storage/s1#1"),
     "one that serves as a newcomer": (lambda cluster: cluster.expand("s2"), "already has a ring position"),
     "nobody to replace by": (lambda cluster: cluster.replace("s2"), "start one"),
@@ -177,7 +177,7 @@ def test_what_cannot_be_fails_with_one_clear_error(name: str, store: crescando.S
 def test_a_ring_of_as_many_processes_as_copies_is_not_contracted() -> None:
     with (
         with_counters(storages=2, replication=2, supers=1) as store,
-        pytest.raises(SpecError, match="2 replicas need as many processes"),
+        pytest.raises(SpecError, match="too few processes would remain for 2 replicas"),
     ):
         store.cluster.contract("s1").result(SECONDS)
 
@@ -293,14 +293,14 @@ def test_a_standby_and_a_super_are_removed(store: crescando.Store[Cluster]) -> N
     status = store.cluster.status()
     assert status.standbys == ()
     assert [each.process.node for each in status.supers if each.is_alive] == ["u1", "u2"]
-    told = [event.what for event in store.cluster.events(timeout_s=0.3)]
+    told = events_until(store, lambda seen: sum(isinstance(what, Left) for what in seen) == 2)
     assert told[-2:] == [Left(newcomer), Left(ProcessId("super", "u3", 1))]
 
 
 def test_who_holds_a_position_or_has_a_part_is_not_removed(patient: crescando.Store[Cluster]) -> None:
     with pytest.raises(RefusedError, match="while it holds a ring position"):
         patient.cluster.remove("s2")
-    with pytest.raises(SpecError, match="is called s9"):
+    with pytest.raises(SpecError, match="is named s9"):
         patient.cluster.remove("s9")
     idle, newcomer = patient.cluster.start_storage(), patient.cluster.start_storage()
     patient.cluster.kill(idle)
@@ -338,7 +338,7 @@ def test_events_come_in_order_and_go_on_behind_a_position(store: crescando.Store
 
 
 def test_a_stream_goes_on_although_supers_die() -> None:
-    spec = ClusterSpec(supers=3, super_=SuperTiming(suspicion_s=0.5, ping_s=0.1))
+    spec = ClusterSpec(supers=3, super_=SuperTiming(suspicion_s=3.0, ping_s=0.1))
     with crescando.open(spec=spec, seed=1) as store:
         store.create_table(COUNTERS)
         streamed_while_supers_die(store)

@@ -140,7 +140,7 @@ def test_naive_datetime(table: Table, call: Callable[[Table, dt.datetime], objec
 def test_passed_deadline(store: crescando.Store, table: Table) -> None:
     with standstill(store):
         handle = table.update("k = 3", {"v": col("v") + 5})
-        with pytest.raises(errors.DeadlineError, match="may yet take effect") as caught:
+        with pytest.raises(errors.DeadlineError, match="may still take effect") as caught:
             handle.result(timeout_s=0.05)
         with pytest.raises(errors.DeadlineError):
             table.select(timeout_s=0.05)

@@ -19,19 +19,21 @@ from crescando.routing.rubberband.happenings import Began, Dropped, Ended, Faile
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 from tests.cluster.mixed_load import SCHEMA, Mixed
-from tests.cluster.stores import COUNTERS, N_COUNTERS
+from tests.cluster.stores import COUNTERS, N_COUNTERS, events_until
 from tests.cluster.test_failures import replicas_agree, wait_for
+from tests.cluster.test_standbys import accuse
+from tests.scale import scaled
 
 SECONDS = 300.0
 """Longer than anything here takes on any machine."""
 
-N_ROWS = 20_000
+N_ROWS = scaled(4_000, 20_000)
 LEVELS: tuple[Isolation, ...] = ("sequential", "snapshot", "basic")
 
 
-def opened(replication: int, *, storages: int = 4, suspicion_s: float = 30.0) -> crescando.Store[Cluster]:
-    """Open a store that takes nobody for dead who only waits for a processor, unless it is told to."""
-    timing = SuperTiming(suspicion_s=suspicion_s, ping_s=min(0.5, suspicion_s / 5))
+def opened(replication: int, *, storages: int = 4, refusals: int = 3) -> crescando.Store[Cluster]:
+    """Open a store that detects failures by refused connections and tolerates slow responses."""
+    timing = SuperTiming(suspicion_s=30.0, refusals=refusals)
     spec = ClusterSpec(
         routers=3,
         storages=storages,
@@ -130,12 +132,13 @@ def test_every_transformation_and_several_at_once_under_load() -> None:
         assert {process.node for process in ring.processes} == {"s1", "s3", "s5", "s6", "s7"}
         assert dict(zip(ring.processes, ring.ids, strict=True))[newcomers[0]] == 3 << 60
         check_nothing_is_left(store)
-        kinds = [type(event.what) for event in cluster.events(timeout_s=0.3)]
+        told = events_until(store, lambda seen: sum(isinstance(what, Ended) for what in seen) == 6)
+        kinds = [type(what) for what in told]
         assert kinds.count(Began) == kinds.count(Ended) == 6
 
 
-def with_counters(replication: int, *, suspicion_s: float = 30.0) -> crescando.Store[Cluster]:
-    store = opened(replication, suspicion_s=suspicion_s)
+def with_counters(replication: int, *, refusals: int = 3) -> crescando.Store[Cluster]:
+    store = opened(replication, refusals=refusals)
     rows = {"k": list(range(N_COUNTERS)), "v": [0] * N_COUNTERS}
     store.create_table(COUNTERS).insert(rows).result()
     return store
@@ -181,12 +184,16 @@ def test_a_change_ends_although_its_administrator_dies() -> None:
 
 
 def test_a_standby_that_dies_while_it_is_to_receive_drops_the_change() -> None:
-    with with_counters(2, suspicion_s=1.0) as store:
+    with with_counters(2, refusals=1_000_000) as store:
         ring = store.cluster.config().ring
         newcomer = store.cluster.start_storage()
         store.cluster.kill(newcomer)
         move = store.cluster.expand(newcomer)
         behind = store.cluster.rebalance("s2", at=5)
+        # The failure must be declared only after both changes are in the log.
+        wait_for(lambda: len(store.cluster.config().changes) == 2, "both are queued", SECONDS)
+        for voter in sorted(store.cluster.config().supers)[:2]:
+            accuse(store, newcomer, voter)
 
         with pytest.raises(MoveDroppedError, match=r"storage/s5#1") as dropped:
             move.result(SECONDS)
@@ -196,7 +203,7 @@ def test_a_standby_that_dies_while_it_is_to_receive_drops_the_change() -> None:
         assert dropped.value.applied == "no"
         assert store.cluster.config().ring == ring
         assert counted(store) == N_COUNTERS
-        told = [event.what for event in store.cluster.events(timeout_s=0.3)]
+        told = events_until(store, lambda seen: sum(isinstance(what, Dropped) for what in seen) == 2)
         assert Failed(newcomer) in told
         assert sum(isinstance(what, Dropped) for what in told) == 2
         # Another one takes its place.
@@ -206,7 +213,7 @@ def test_a_standby_that_dies_while_it_is_to_receive_drops_the_change() -> None:
 
 
 def test_a_sender_that_dies_drops_the_change_and_the_next_plan_does_without_it() -> None:
-    with with_counters(2, suspicion_s=1.0) as store:
+    with with_counters(2) as store:
         newcomer = store.cluster.start_storage()
         plan = store.cluster.plan("expand")
         sender = plan.copies[0].sender
@@ -231,7 +238,7 @@ def test_a_sender_that_dies_drops_the_change_and_the_next_plan_does_without_it()
 
 
 def test_a_process_that_failed_is_taken_off_the_ring() -> None:
-    with with_counters(2, suspicion_s=1.0) as store:
+    with with_counters(2) as store:
         store.cluster.kill("s2")
         dead = ProcessId("storage", "s2", 1)
         wait_for(lambda: store.cluster.status().failed == (dead,), "it is voted out", SECONDS)
@@ -251,7 +258,7 @@ def test_by_force_fewer_copies_are_kept_than_promised_and_expansions_bring_them_
         cluster = store.cluster
         with Mixed(store, n_rows=2_000, levels=LEVELS, seed=11) as load:
             await_traffic(load)
-            with pytest.raises(SpecError, match="3 replicas need as many processes"):
+            with pytest.raises(SpecError, match="too few processes would remain for 3 replicas"):
                 cluster.contract("s2").result(SECONDS)
             for node in ("s2", "s3"):
                 cluster.contract(node, force=True).result(SECONDS)

@@ -38,7 +38,7 @@ def stuck(store: Store[Any]) -> Iterator[threading.Event]:
             gave_up.set()
 
     store.cluster._loop.hand_over(wait)
-    assert is_stuck.wait(10)
+    assert is_stuck.wait(60)
     yield goes_on
     goes_on.set()
     # Whoever waits for the loop, and must not, would go on when it does.

@@ -24,7 +24,7 @@ def healing_store(n: int, f: int, policy: HealingPolicy | None = None) -> cresca
         storages=n,
         supers=3,
         replication=f,
-        super_=SuperTiming(suspicion_s=1.5, ping_s=0.25),
+        super_=SuperTiming(suspicion_s=30.0, ping_s=0.25),
         healing=policy or HealingPolicy("replace", delay_s=0.5),
     )
     store = crescando.open(spec=spec, seed=1)
@@ -75,7 +75,7 @@ def test_two_of_six_killed_at_once_are_replaced_under_load() -> None:
         cluster.kill("storage/s2")
         cluster.kill("storage/s3")
 
-        wait_for(lambda: bool(cluster.config().failed), "nobody is voted out", WAIT_S)
+        wait_for(lambda: standbys < set(cluster.config().ring.processes), "the standbys are unused", WAIT_S)
         wait_for(lambda: is_whole(store), "they are not replaced", WAIT_S)
         load.stop()
         assert load.failed == []
@@ -110,7 +110,7 @@ def test_the_ring_shrinks_when_nobody_comes() -> None:
     with healing_store(4, 2, HealingPolicy("shrink", shrink_after_s=1.0)) as store:
         store.cluster.kill("storage/s3")
 
-        wait_for(lambda: bool(store.cluster.config().failed), "nobody is voted out", WAIT_S)
+        wait_for(lambda: len(store.cluster.config().storages) == 3, "nobody is voted out", WAIT_S)
         wait_for(lambda: is_whole(store), "it does not shrink", WAIT_S)
         assert store.cluster.config().ring.processes == tuple(
             ProcessId("storage", node, 1) for node in ("s1", "s2", "s4")

@@ -11,11 +11,10 @@ import crescando
 from crescando import LoadTicket, PartReceipt, PinTicket, Store
 from crescando.cluster.embedded import Cluster
 from crescando.errors import LoadGoneError, SnapshotExpiredError
+from tests.cluster.test_pins import eventually, n_pins
 
 LEASE_S = 3.0
 """Long for a busy machine, and short for whoever waits for several of them."""
-
-SHORT_S = 0.5
 
 N_ROWS = 200
 
@@ -49,7 +48,7 @@ def test_a_load_lasts_as_long_as_rows_are_staged(store: Store[Cluster]) -> None:
 
 def test_a_load_ends_when_nobody_stages_any_more(store: Store[Cluster]) -> None:
     store.create_table("orphan", like={"id": [1]}, primary_key="id")
-    load = store.begin_load("orphan", job="dies", rule="keep", lease_s=SHORT_S)
+    load = store.begin_load("orphan", job="dies", rule="keep", lease_s=LEASE_S)
     with store.session("task") as session, session.stage(load.ticket, 0, 0) as part:
         part.write({"id": [1]})
         while store.cluster.config().loads.find(load.ticket.load) is not None:
@@ -78,10 +77,10 @@ def test_a_pin_lasts_as_long_as_any_of_its_parts_is_read(store: Store[Cluster]) 
 
 
 def test_a_pin_that_nobody_reads_ends(store: Store[Cluster]) -> None:
-    pinned = store.pin("seen", lease_s=SHORT_S)
+    pinned = store.pin("seen", lease_s=LEASE_S)
     part, *_ = pinned.parts("seen")
     list(store.read_pinned(pinned.ticket, part))
-    time.sleep(2 * SHORT_S)
+    assert eventually(lambda: n_pins(store) == 0)
 
     with pytest.raises(SnapshotExpiredError):
         list(store.read_pinned(pinned.ticket, part))

@@ -89,7 +89,7 @@ def test_of_attempts_that_were_repeated_one_counts(store: crescando.Store[Cluste
         again = staged(store.session("w2"), load.ticket, 0, rows(range(10), "again"), attempt=1)
         killed = store.session("w3").stage(load.ticket, 0, 2)
         killed.write(rows(range(5), "killed"))
-        with pytest.raises(StatementError, match=r"partition 0 has two receipts, of attempts 0 and 1"):
+        with pytest.raises(StatementError, match=r"partition 0 has two receipts, from attempts 0 and 1"):
             load.commit([first, again])
         # The same receipt twice is one.
         assert load.commit([again, again]).inserted == 10
@@ -297,22 +297,22 @@ def test_workers_elsewhere_load_over_tls(store: crescando.Store[Cluster], tmp_pa
 
 BAD_BEGINNINGS = [
     ({"table": "seets", "job": "j"}, UnknownTableError, "did you mean 'seats'"),
-    ({"table": "seats", "job": ""}, StatementError, "job is a name"),
-    ({"table": "seats", "job": "j" * 201}, StatementError, "job is a name"),
-    ({"table": "seats", "job": "j", "epoch": -1}, StatementError, "epoch is a whole number from 0"),
-    ({"table": "seats", "job": "j", "write": "append"}, StatementError, "write is one of insert"),
-    ({"table": "seats", "job": "j", "rule": "ignore"}, StatementError, "rule is one of fail"),
+    ({"table": "seats", "job": ""}, StatementError, "job must be a name"),
+    ({"table": "seats", "job": "j" * 201}, StatementError, "job must be a name"),
+    ({"table": "seats", "job": "j", "epoch": -1}, StatementError, "epoch must be a non-negative integer"),
+    ({"table": "seats", "job": "j", "write": "append"}, StatementError, "write must be one of insert"),
+    ({"table": "seats", "job": "j", "rule": "ignore"}, StatementError, "rule must be one of fail"),
     (
         {"table": "seats", "job": "j", "write": "upsert", "rule": "keep"},
         StatementError,
-        "write='insert' only",
+        "only to write='insert'",
     ),
     ({"table": "seats", "job": "j", "columns": ["seat"]}, StatementError, "'flight'.*must be among"),
     ({"table": "seats", "job": "j", "columns": ["flight", "seet"]}, UnknownColumnError, "'seat'"),
     ({"table": "seats", "job": "j", "columns": ["flight", "flight"]}, StatementError, "named twice"),
     ({"table": "seats", "job": "j", "columns": "flight"}, StatementError, "a list of names"),
     ({"table": "seats", "job": "j", "write": "delete", "columns": ["flight", "seat"]}, StatementError, "key"),
-    ({"table": "seats", "job": "j", "lease_s": 0}, StatementError, "lease_s must lie"),
+    ({"table": "seats", "job": "j", "lease_s": 0}, StatementError, "lease_s must be"),
 ]
 
 
@@ -329,8 +329,8 @@ def test_rows_that_do_not_fit_are_refused_where_they_are_written(store: crescand
     part = store.stage(load.ticket, 0, 0)
     for given, error, text in (
         ({"flight": [None], "seat": ["a"]}, TypeMismatchError, "flight"),
-        ({"flight": [1]}, TypeMismatchError, "'seat' is one of the load's"),
-        ({"flight": [1], "seat": ["a"], "price": [1.0]}, TypeMismatchError, "none of the load's"),
+        ({"flight": [1]}, TypeMismatchError, "'seat' is part of the load"),
+        ({"flight": [1], "seat": ["a"], "price": [1.0]}, TypeMismatchError, "not part of the load"),
         ({"flight": [1], "seet": ["a"]}, UnknownColumnError, "seat"),
         ({"flight": ["x"], "seat": ["a"]}, TypeMismatchError, "flight"),
     ):
@@ -349,18 +349,18 @@ def test_receipts_and_tickets_that_are_none_are_refused(store: crescando.Store[C
     receipt = staged(store, other.ticket, 0, rows(range(1)))
     for given, text in (
         ([], "there are no receipts"),
-        ([receipt], "is one of load"),
-        ([b"x"], "not a bytes"),
+        ([receipt], "belongs to load"),
+        ([b"x"], "not bytes"),
     ):
         with pytest.raises(StatementError, match=text):
             load.commit(given)  # type: ignore[arg-type]
-    with pytest.raises(StatementError, match="no ticket of a load"):
+    with pytest.raises(StatementError, match="not a valid load ticket"):
         LoadTicket.decode(b"junk")
-    with pytest.raises(StatementError, match="no receipt of a part"):
+    with pytest.raises(StatementError, match="not a valid part receipt"):
         PartReceipt.decode(load.ticket.encode())
     with pytest.raises(StatementError, match="not a str"):
         store.stage("ticket", 0, 0)  # type: ignore[arg-type]
-    with pytest.raises(StatementError, match="partition is a whole number"):
+    with pytest.raises(StatementError, match="partition must be an integer"):
         store.stage(load.ticket, -1, 0)
     store.drop_table("seats")
     store.create_table(SCHEMA)

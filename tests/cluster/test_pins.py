@@ -209,7 +209,7 @@ def test_closing_reaches_a_holder_that_kept_silent(monkeypatch: pytest.MonkeyPat
         monkeypatch.setattr(backend, "ask_pinned", say_nothing)
         with store.pin("counters") as pinned:
             assert all(silent not in part.owners for part in pinned.parts("counters"))
-            assert n_pins(store) == 2
+            assert eventually(lambda: n_pins(store) == 2)
         assert eventually(lambda: n_pins(store) == 0)
 
 
@@ -243,14 +243,14 @@ def test_what_pins_keep_is_told() -> None:
         counted = store.cluster.statistics()
         table, *_ = elastic._table({}, counted, 1.0).split("\n\n")
         heads, *lines = map(str.split, table.splitlines())
-        assert heads[3:6] == ["pins", "their", "MiB"]
+        assert heads[3:6] == ["pins", "pin", "MiB"]
         assert [(line[0][:7], line[3]) for line in lines] == [("storage", "1")] * 2
     process, counters = next((name, each) for name, each in counted.items() if "pins" in each)
     role, node = process.split("#")[0].split("/")
     host = Hosts(ProcessId(role, node), True, True, "", None, 5, counters)
     described = NodeHealth(Seat(role, node, "127.0.0.1", 1), host, "")
     health = Health("flights", (described,), None, None)
-    assert "1 pins for which 0.0 MiB are kept" in str(health)
+    assert "1 pins retaining 0.0 MiB" in str(health)
     assert health.to_json()["nodes"][0]["counters"]["pins"] == 1
 
 

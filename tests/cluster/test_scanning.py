@@ -19,6 +19,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Executed
 from crescando.runtime.scan_threads import ScanThreads, Team, worked_s
 from crescando.spec import ClusterSpec
+from tests.cluster.test_failures import wait_for
 
 
 def test_one_thread_does_the_work_in_order_and_tells_of_it() -> None:
@@ -156,6 +157,8 @@ def test_a_store_scans_in_as_many_threads_as_its_spec_says(monkeypatch: pytest.M
         assert sorted(table.select(["k"], "v = 3").rows()) == [(k,) for k in range(3, 300, 7)]
         assert table.update("v = 3", {"v": 4}).result().affected == len(range(3, 300, 7))
         assert table.select(["k"], "v = 3").rows() == []
+        # A helper that is not scheduled in time leaves its part to another thread.
+        wait_for(lambda: table.count("v = 3") == 0 and len(seen) >= 3, "every thread scans")
 
     assert {name for name in seen if "part" in name} == {"crescando-scan-part-1", "crescando-scan-part-2"}
     left = set(threading.enumerate()) - before

@@ -14,6 +14,7 @@ from crescando.errors import OperationError
 from crescando.protocol.requests import ReadInParts
 from crescando.roles.client.tracking.records import Executed
 from crescando.types import Position
+from tests.scale import scaled
 
 GONE = OperationError("nobody knows")
 
@@ -35,7 +36,7 @@ def submitted(rng: random.Random) -> tuple[Unsettled, dict[int, Pending]]:
     return operations, waiting
 
 
-@pytest.mark.parametrize("seed", range(80))
+@pytest.mark.parametrize("seed", range(scaled(20, 80)))
 def test_each_is_settled_once_however_it_is_told(seed: int) -> None:
     rng = random.Random(seed)
     operations, waiting = submitted(rng)

@@ -20,6 +20,7 @@ from crescando.routing.batch import Submission
 from crescando.types import FULL_RING, KeyRange, LoadId
 from tests.roles.client.test_core import ME, S0, Desk, rows, wrote
 from tests.roles.storage.test_core import add, insert, read_all
+from tests.scale import scaled
 
 RANGES: tuple[tuple[KeyRange, ...], ...] = ((FULL_RING,), (KeyRange(3, 3),), (KeyRange(1, 4), KeyRange(8, 9)))
 
@@ -95,7 +96,7 @@ def told(sent: Submission) -> list[tuple[object, ...]]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(120))
+@pytest.mark.parametrize("seed", range(scaled(30, 120)))
 def test_submissions_hold_what_single_requests_would(seed: int) -> None:
     rng = random.Random(seed)
     some = asked(rng)
@@ -159,7 +160,7 @@ def requests_of(*some: Waiting | Asked, direct: DirectReads | None = None) -> Re
     return requests
 
 
-@pytest.mark.parametrize("seed", range(40))
+@pytest.mark.parametrize("seed", range(scaled(10, 40)))
 def test_what_waits_is_counted_called_off_and_forgotten_one_by_one(seed: int) -> None:
     rng = random.Random(seed)
     some = asked(rng)

@@ -574,7 +574,7 @@ def test_a_write_that_no_owner_has_a_record_of_is_durable_and_its_count_unknown(
     error = desk.outcome(2)
     assert isinstance(error, CountUnknownError)
     assert error.applied == "yes"
-    assert "durable; how many rows it affected is not known any more" in str(error)
+    assert "durable, but its row count is no longer available" in str(error)
     assert desk.is_stable(2)
     assert desk.core.n_in_flight == 0
 

@@ -19,6 +19,7 @@ from crescando.roles.limits import StorageLimits
 from crescando.schema import DataType
 from crescando.types import KeyRange, ProcessId
 from tests.engine.reports import reports
+from tests.scale import scaled
 
 ARCS = [KeyRange(100 * n, 100 * n + 99) for n in range(4)]
 CLIENT, GONE = ProcessId("client", "c", 1), ProcessId("client", "gone", 1)
@@ -42,7 +43,7 @@ def known(book: Ledger, *numbers: int) -> dict[int, dict[KeyRange, int]]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(30))
+@pytest.mark.parametrize("seed", range(scaled(7, 30)))
 def test_whatever_comes_when_is_known_until_the_client_has_it(seed: int) -> None:
     rng = random.Random(seed)
     book = Ledger()

@@ -14,6 +14,7 @@ from crescando.routing.rubberband.membership import Membership
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import ProcessId
 from tests.roles.supervisor.healing_walk import Walk
+from tests.scale import scaled
 
 REST_S = 60.0
 
@@ -55,7 +56,7 @@ def bound(world: Walk) -> int:
     return 3 * (world.n_wounds + world.n_dropped) + 3
 
 
-@pytest.mark.parametrize("first", range(0, 240, 40))
+@pytest.mark.parametrize("first", range(0, scaled(40, 240), 40))
 def test_whatever_fails_the_ring_is_whole_again_when_there_are_standbys(first: int) -> None:
     healed = 0
     for seed in range(first, first + 40):
@@ -74,7 +75,7 @@ def test_whatever_fails_the_ring_is_whole_again_when_there_are_standbys(first: i
     assert healed >= 40
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_without_standbys_the_ring_shrinks_as_far_as_replication_allows(seed: int) -> None:
     world = Walk(seed, HealingPolicy("shrink", shrink_after_s=10.0))
     n_standbys = world.rng.randint(0, 1)
@@ -93,7 +94,7 @@ def test_without_standbys_the_ring_shrinks_as_far_as_replication_allows(seed: in
     assert len(world.open_wounds) == max(0, world.f - alive), f"seed {seed}"
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_a_whole_ring_is_left_alone(seed: int) -> None:
     world = Walk(seed)
     for _ in range(3):
@@ -131,7 +132,7 @@ def _shrinking() -> HealingPolicy:
     return HealingPolicy("shrink", shrink_after_s=10.0)
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(scaled(4, 10)))
 def test_if_one_standby_cannot_take_it_the_next_one_does(seed: int) -> None:
     world = Walk(seed)
     world.join()
@@ -296,4 +297,4 @@ def test_planted_suspicion_by_one_super_is_found(monkeypatch: pytest.MonkeyPatch
 
 
 def test_no_planted_bug_no_fault() -> None:
-    assert [seed for seed in range(40) if faults_of(seed)] == []
+    assert [seed for seed in range(scaled(8, 40)) if faults_of(seed)] == []

@@ -28,6 +28,7 @@ from tests.roles.client.test_core import HIGH, LOW, ME, ROUTER, S0, S1, Desk, ke
 from tests.roles.client.tracking.test_in_flight_batches import ARCS, reach
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import add, read_all
+from tests.scale import scaled
 
 OTHER_ROUTER = ProcessId("router", "r2", 1)
 SNAPSHOT = replace(read_all(), isolation="snapshot")
@@ -398,7 +399,7 @@ def test_hope_ends_when_every_router_says_so() -> None:
         202: "no",
     }
     assert "majority" in str(told[2])
-    assert "bring a majority of the routers back" in str(told[2])
+    assert "restore a majority of the routers" in str(told[2])
 
 
 def test_hope_ends_when_no_router_is_reached_for_long() -> None:
@@ -501,7 +502,7 @@ def story(seed: int, *, is_alone: bool, monkeypatch: pytest.MonkeyPatch) -> tupl
     return steps, stable, desk.core.n_in_flight, desk.core._seen, desk.core._direct.snapshots.open_bytes
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_together_is_as_one_by_one(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     together = story(seed, is_alone=False, monkeypatch=monkeypatch)
 

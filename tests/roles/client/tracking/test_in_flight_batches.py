@@ -20,6 +20,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.client.test_core import ME, S0, Desk, keys_of, rows, written, wrote
 from tests.roles.storage.test_core import add, insert, read_all
+from tests.scale import scaled
 
 ALONE = (KeyRange(0, 5), KeyRange(9, 9))
 
@@ -65,7 +66,7 @@ def story(seed: int, *, is_alone: bool) -> tuple[object, ...]:
     return shown, stable, steps, list(desk.core._operations), desk.core._operations.lowest(0), desk.core._seen
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_together_is_as_one_by_one(seed: int) -> None:
     assert story(seed, is_alone=False) == story(seed, is_alone=True)
 
@@ -140,7 +141,7 @@ def _told(end: object) -> object:
     return end.position, [(count.key_range, count.affected) for count in end.counts]
 
 
-@pytest.mark.parametrize("seed", range(80))
+@pytest.mark.parametrize("seed", range(scaled(20, 80)))
 def test_keyed_operations_together_are_as_one_by_one(seed: int) -> None:
     together = story_of_keys(seed, is_alone=False)
 

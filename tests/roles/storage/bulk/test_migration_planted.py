@@ -184,28 +184,29 @@ def cuts_areas_by_their_first_borders(patch: Patch) -> None:
     patch(Areas, "_note", blind)
 
 
-PLANTS = (
-    deletes_at_the_beginning,
-    never_deletes,
-    exports_before_its_batch,
-    forgets_what_came_while_it_caught_up,
-    opens_its_log_late,
-    replays_twice,
-    is_ready_too_soon,
-    says_ready_with_the_last_parcel,
-    forgets_outcomes_that_came_along,
-    forgets_outcomes_of_the_log,
-    skips_a_piece_after_a_lost_session,
-    copies_from_one_that_receives,
-    cuts_areas_by_their_first_borders,
-)
+PLANTS = {
+    deletes_at_the_beginning: 0,
+    never_deletes: 0,
+    exports_before_its_batch: 2,
+    forgets_what_came_while_it_caught_up: 1,
+    opens_its_log_late: 1,
+    replays_twice: 7,
+    is_ready_too_soon: 1,
+    says_ready_with_the_last_parcel: 1,
+    forgets_outcomes_that_came_along: 0,
+    forgets_outcomes_of_the_log: 1,
+    skips_a_piece_after_a_lost_session: 3,
+    copies_from_one_that_receives: 1,
+    cuts_areas_by_their_first_borders: 1,
+}
 
 
 @pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
 def test_a_planted_fault_is_found(plant: Callable[[Patch], None], monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch.setattr)
 
-    for seed in range(SEEDS):
+    # Start at the seed known to expose the fault; the others cover changes to the walk.
+    for seed in dict.fromkeys((PLANTS[plant], *range(SEEDS))):
         try:
             test_moves.walk(seed)
         except (AssertionError, CrescandoError, LookupError, ValueError):

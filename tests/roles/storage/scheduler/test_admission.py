@@ -25,6 +25,7 @@ from crescando.roles.storage.scheduler.backpressure import HOLD_S, Restraint
 from crescando.roles.storage.scheduler.batches import Bunch
 from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORTH_SCANS, Costs
 from crescando.types import FULL_RING, ProcessId
+from tests.scale import scaled
 
 READS = [Shape(Kind.READ, table, 0) for table in range(1, 5)]
 WRITE = Shape(Kind.DELETE, 1, 0)
@@ -84,7 +85,7 @@ def bunches(operations: Sequence[Operation], size: int, *, run_min: int = 3) -> 
     return found
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_no_read_sees_another_write_than_in_the_order_and_everything_is_taken_once(seed: int) -> None:
     rng = random.Random(seed)
     waiting = admission(rng.choice((1, 3, 50, 400)), rng.choice((1e-9, 3e-3, 1e9)))
@@ -509,7 +510,7 @@ def test_whoever_waits_to_confirm_asks_to_be_called_again() -> None:
     assert not restraint.look(1.0, 5.0 + HOLD_S)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_what_is_put_together_enters_as_if_put_one_by_one(seed: int) -> None:
     rng = random.Random(seed)
     operations_max = rng.choice((200, 5_000))

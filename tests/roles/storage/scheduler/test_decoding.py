@@ -30,6 +30,7 @@ from crescando.roles.storage.scheduler.decoding import RUN_MIN, KnownShape, Shap
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.schema import DataType
 from crescando.types import FULL_RING, MessageKind, ProcessId
+from tests.scale import scaled
 
 SHOWN = (Projection("a", ColumnRef(0, DataType.INT64)),)
 READ = Shape(Kind.READ, 3, 1, projections=SHOWN)
@@ -121,7 +122,7 @@ def known(*layout: DataType, kind: Kind = Kind.READ) -> Shape:
     return Shape(kind, 3, 1, where=Apply("and", tests, DataType.BOOL), projections=SHOWN)
 
 
-@pytest.mark.parametrize("layout", LAYOUTS, ids=len)
+@pytest.mark.parametrize("layout", scaled(LAYOUTS[:12], LAYOUTS), ids=len)
 def test_a_run_is_what_each_of_its_operations_is_alone(layout: tuple[DataType, ...]) -> None:
     rng = random.Random(repr(layout))
     shape, nulls = known(*layout), rng.choice((0.0, 0.3))
@@ -142,7 +143,7 @@ def test_a_run_is_what_each_of_its_operations_is_alone(layout: tuple[DataType, .
         assert from_column(column).data.dtype.kind == value.data.dtype.kind
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_what_is_decoded_together_is_what_each_is_alone(seed: int) -> None:
     rng = random.Random(seed)
     values: list[Any] = [
