@@ -24,9 +24,11 @@ class PaxosTiming:
     window : int
         Maximum number of open instances. A membership change takes effect this many instances later,
         so the value must be the same on all members.
-    lag, lag_bytes : int
-        Maximum number and size of the learned instances retained for lagging members. A member that
-        lags further receives a snapshot.
+    lag : int
+        Maximum number of learned instances retained for lagging members. A member that lags further
+        receives a snapshot.
+    lag_bytes : int
+        Maximum total size of the retained instances.
     """
 
     heartbeat_s: float = 0.1

@@ -24,7 +24,9 @@ class RouterLimits:
 
     Parameters
     ----------
-    batch_messages, batch_bytes : int
+    batch_messages : int
+        Maximum number of messages in one consensus instance.
+    batch_bytes : int
         Maximum size of one consensus instance. A single larger message is still accepted.
     window_bytes : int
         Size of unstable data messages above which no more are proposed.
@@ -45,18 +47,25 @@ class RouterLimits:
     leaderless_s : float
         Time without a majority-backed leader before application processes are notified, and the
         maximum time that snapshot reads are held. At least twice the election timeout.
-    client_reads, client_read_bytes : int
-        Maximum number and size of queued snapshot reads per client. A single larger message is still
-        accepted. The defaults are twice the client's own limits.
-    reads, read_bytes : int
-        Maximum number and size of queued snapshot reads for all clients.
+    client_reads : int
+        Maximum number of queued snapshot reads per client. The default is twice the client's own limit.
+    client_read_bytes : int
+        Maximum size of the queued snapshot reads per client. A single larger message is still accepted.
+    reads : int
+        Maximum number of queued snapshot reads for all clients.
+    read_bytes : int
+        Maximum size of the queued snapshot reads for all clients.
     queued_read_bytes : int
         Maximum size of the snapshot reads queued for a destination that has no credit left.
-    eager_messages, eager_bytes : int
-        Backlog required to propose another instance while one is open, so that batches grow under load.
-    slice_instances, slice_messages : int
-        How much of its unrouted backlog a new leader routes per turn. The defaults take about 10 ms;
-        a turn must stay well below the election timeout.
+    eager_messages : int
+        Queued messages required to propose an instance while another is open, so batches grow under load.
+    eager_bytes : int
+        The same threshold as `eager_messages`, in bytes.
+    slice_instances : int
+        Backlog instances that a new leader routes per turn. A turn takes about 10 ms by default, and
+        must stay well below the election timeout.
+    slice_messages : int
+        Number of routed backlog messages after which a new leader ends its turn.
     """
 
     batch_messages: int = 8192
