@@ -105,7 +105,7 @@ class StorageLimits:
     cycle_operations : int
         Maximum number of operations that share one scan cycle. Bounds the latency of each operation.
     cycle_s : float
-        Target duration of one scan cycle, based on estimated costs. It is halved while some clients
+        Target duration of one scan cycle, based on estimated costs. It drops to 30% while some clients
         have few reads queued and others many.
     backlog_s : float
         Estimated duration of queued work above which the process applies backpressure by delaying

@@ -358,13 +358,13 @@ def test_receipts_and_tickets_that_are_none_are_refused(store: crescando.Store[C
         LoadTicket.decode(b"junk")
     with pytest.raises(StatementError, match="not a valid part receipt"):
         PartReceipt.decode(load.ticket.encode())
-    with pytest.raises(StatementError, match="not a str"):
+    with pytest.raises(StatementError, match="not str"):
         store.stage("ticket", 0, 0)  # type: ignore[arg-type]
     with pytest.raises(StatementError, match="partition must be an integer"):
         store.stage(load.ticket, -1, 0)
     store.drop_table("seats")
     store.create_table(SCHEMA)
-    with pytest.raises(StatementError, match="dropped and made anew"):
+    with pytest.raises(StatementError, match="dropped and recreated"):
         store.stage(load.ticket, 0, 0)
     with pytest.raises(RefusedError, match="table was dropped"):
         load.commit([staged_of_nothing(load.ticket)])
