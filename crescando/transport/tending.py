@@ -124,7 +124,7 @@ class Tending:
     def _look_at(self, link: Link, now_s: float, today_s: float) -> None:
         connection = link.connection
         if today_s >= link.ends_s:
-            connection.close("the connection's certificate expired or was replaced")
+            connection.close("certificate expired or credentials changed")
         elif connection.is_heard:
             connection.is_heard, link.heard_s = False, now_s
         elif now_s - link.heard_s >= self._limits.idle_s:

@@ -7,10 +7,13 @@ import json
 import stat
 import time
 from concurrent.futures import ThreadPoolExecutor
+from itertools import combinations, product
 from pathlib import Path
 from typing import Any
 
 import pytest
+
+from tests.scale import scaled
 
 pytest.importorskip("cryptography")
 
@@ -110,7 +113,7 @@ def test_good_files_end_with_0_and_a_line_each(folder: Path, capsys: pytest.Capt
     capsys.readouterr()
 
     assert main(["certs", "check", "--dir", str(folder)]) == 0
-    assert "client-admin.pem: client/admin, admin/admin, until " in capsys.readouterr().out
+    assert "client-admin.pem: client/admin, admin/admin, valid until " in capsys.readouterr().out
 
 
 def test_rotate_renews_what_is_past_half_its_life(folder: Path, capsys: pytest.CaptureFixture[str]) -> None:
@@ -191,9 +194,11 @@ def test_a_change_of_authority_that_is_interrupted_anywhere_goes_on(
             # Some nodes have their files from before, some from now, and one comes only now.
             newcomer = Authority(folder).issue("router/r0")
             nodes = [kept, newcomer, folder / "storage-s0.pem", folder / "storage-s1.pem"]
-            assert all(meets(near, far) for near in nodes for far in nodes), (step, place)
+            # TLS is mutual, so one direction of each pair already verifies both certificates.
+            pairs = list(scaled(combinations(nodes, 2), product(nodes, nodes)))
+            assert all(meets(near, far) for near, far in pairs), (step, place)
             assert said(capsys, "rotate", "--dir", str(folder), "--authority") == {"step": step}
-            assert all(meets(near, far) for near in nodes for far in nodes), (step, place)
+            assert all(meets(near, far) for near, far in pairs), (step, place)
             rest = [authority.rotate_authority() for authority in [Authority(folder)] * (2 - n_steps)]
             assert rest == ["replaced", "finished"][n_steps:]
             assert sorted(path.name for path in folder.glob("*.*") if not path.name.startswith(".")) == [

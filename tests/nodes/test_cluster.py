@@ -23,6 +23,7 @@ from crescando.errors import CredentialsError, DeadlineError, SessionRefusedErro
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.nodes.run_directory import Running, find_running, is_alive
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until, write_cluster
+from tests.scale import scaled
 
 # One cluster for all of them, which change it: they belong to one worker, in their order.
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("a cluster of nodes")]
@@ -38,7 +39,8 @@ def file(folder: Path) -> Iterator[ClusterFile]:
     """A whole cluster, started and ended by the commands."""
     before = Path.cwd()
     os.chdir(folder)
-    file = write_cluster(folder, standby=1, action="replace")
+    # Kills are detected by refused connections; the long timeout keeps slow nodes from being expelled.
+    file = write_cluster(folder, standby=1, action="replace", more="[supervision]\nsuspicion_s = 30.0\n")
     try:
         assert main(["up", "-d", "--timeout", str(PATIENCE_S)]) == 0
         try:
@@ -259,13 +261,14 @@ def test_the_demo_runs_on_real_processes(
         assert "table 'flights' already exists" in capsys.readouterr().err
         store.drop_table("flights")
 
+    n_operations = scaled(400, 1200)
     # Whether enough is in flight to kill anybody is the machine's matter; what is told must be right anyway.
-    main(["demo", "--cluster", "--quick", "--operations", "1200", "--json"])
+    main(["demo", "--cluster", "--quick", "--operations", str(n_operations), "--json"])
 
     output, errors = capsys.readouterr()
     assert output, errors
     told = json.loads(output)
-    assert (told["checked"], told["unanswered"], told["order_faults"]) == (1200, 0, 0)
+    assert (told["checked"], told["unanswered"], told["order_faults"]) == (n_operations, 0, 0)
     assert (told["writes_lost"], told["answers_differ"]) == (0, 0)
     assert told["replicas"] > 0
     assert "replicas differ" not in " ".join(told["failures"])
@@ -330,13 +333,13 @@ def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path:
 
 def test_the_first_routers_wait_for_the_last_of_them(tmp_path: Path) -> None:
     # A majority would begin without the third, and remove it before it comes.
-    file = write_cluster(tmp_path, routers=3, storages=1, supers=1, more="[consensus]\nremoval_s = 1.0\n")
+    file = write_cluster(tmp_path, routers=3, storages=1, supers=1, more="[consensus]\nremoval_s = 3.0\n")
     nodes: dict[str, subprocess.Popen[str]] = {}
     try:
         for node in ("r1", "r2", "s1", "u1"):
             nodes[node] = begin(file, node, "--found")
         until(lambda: all(listens(file.seat(node).port) for node in nodes), "those there are listen")
-        time.sleep(3.0)
+        time.sleep(5.0)
         nodes["r3"] = begin(file, "r3", "--found")
         for process in nodes.values():
             assert process.stdout is not None

@@ -134,7 +134,10 @@ def test_every_part_can_be_set(tmp_path: Path) -> None:
         ("[supervision]\nping_s = 2", "supervision.suspicion_s must be at least twice supervision.ping_s"),
         ("[storage]\nmemory_watermark = 80", "storage.memory_watermark must be a fraction of memory_bytes"),
         ("[client]\nsnapshot_bytes = 0", "client.snapshot_bytes must be greater than 0"),
-        ("[consensus]\nelection_s = 0.1", "consensus.election_s must be at least three heartbeats"),
+        (
+            "[consensus]\nelection_s = 0.1",
+            "consensus.election_s must be at least three times consensus.heartbeat_s",
+        ),
         ("[ordering]\nmax_lag_s = 0.1", "ordering.max_lag_s must exceed consensus.election_s"),
         ("[routers]\ncount = 0", "routers.count must be at least 1"),
         ("[routers]\nstandby = -1", "routers.standby must be at least 0"),

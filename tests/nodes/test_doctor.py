@@ -37,7 +37,9 @@ def test_a_good_cluster_has_no_fault(file: ClusterFile) -> None:
     assert "9 of 9 ports are free" in texts(found(file, "ports"))
 
 
-def test_a_taken_port_is_named(file: ClusterFile) -> None:
+def test_a_taken_port_is_named(file: ClusterFile, monkeypatch) -> None:
+    # Skip the handshake timeout against the silent listener.
+    monkeypatch.setattr(health, "describe_all", lambda *_: {seat.node: "no response" for seat in file.seats})
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", file.seat("s2").port))
         taken.listen()
@@ -109,10 +111,9 @@ def test_nodes_of_other_versions_and_with_other_clocks_are_named(
     file: ClusterFile, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def described(version: str, ahead_s: float) -> Described:
-        now_s = datetime.datetime.now().timestamp() + ahead_s
         process = file.seat("s1").process
         host = Hosts(process, True, True, "", process, 1, {})
-        return Described(version, 1, now_s, (host,), (), b"", ())
+        return Described(version, 1, now_s + ahead_s, (host,), (), b"", ())
 
     now_s = datetime.datetime.now().timestamp()
 

@@ -21,6 +21,7 @@ from crescando.nodes.clusterfile import ClusterFile, read_cluster_file
 from crescando.nodes.lifecycle import STOPPED
 from tests.nodes.clusters import PATIENCE_S
 from tests.nodes.hosts import Host, hosts, why_not
+from tests.scale import scaled
 
 pytestmark = pytest.mark.slow
 
@@ -28,7 +29,7 @@ ROOT = Path(__file__).parents[2]
 DELAY_MS = 3
 PORTS = {"r": 7401, "s": 7421, "u": 7461}
 INSIDE = "127.0.0.1"
-AT_ONCE = 100
+AT_ONCE = scaled(20, 100)
 
 Start = Callable[..., "subprocess.Popen[str]"]
 

@@ -76,8 +76,11 @@ def test_a_node_whose_certificate_is_gone_is_tried_again_later(file: ClusterFile
     launcher._again["s1"] = _Again(0.0)
     (tmp_path / "certs" / "authority.key.pem").unlink()
 
-    launcher._start_again()
-    launcher._start_again()
+    now_s = time.monotonic()
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(time, "monotonic", lambda: now_s)
+        launcher._start_again()
+        launcher._start_again()
 
     assert len(told) == 1
     assert "s1 cannot be restarted yet" in told[0]

@@ -58,7 +58,7 @@ def test_clients_outside_see_what_those_inside_do(store: Store[Cluster], certs: 
         assert far.insert(rows).result().affected == 2000
         assert len(inside.select().rows()) == len(far.select(isolation="snapshot").rows()) == 2001
         assert len(outside.cluster.status().routers) == 3
-        with pytest.raises(SpecError, match="serves already; connect to that"):
+        with pytest.raises(SpecError, match="connect to the cluster directly"):
             outside.serve(tls=certs)
     # The store goes on without its clients.
     assert len(store.table("seats").select().rows()) == 2001
@@ -79,7 +79,7 @@ def test_one_store_too_many_hears_why_it_is_refused(store: Store[Cluster], certs
         places._n_of_holder_max = len(places)
 
         with pytest.raises(DeadlineError, match="connections for the certificate of client/app"):
-            crescando.connect(url, tls=certs, connect_s=0.5)
+            crescando.connect(url, tls=certs, connect_s=3.0)
         with crescando.connect(url, tls=certs, client="other") as other:
             assert len(other.table("seats").select().rows()) == 1
         first.table("seats").insert([{"flight": 2, "seat": "1A"}]).result()
@@ -98,9 +98,11 @@ def test_clients_learn_how_long_a_request_may_be(store: Store[Cluster], certs: P
     with crescando.connect(url, tls=certs) as outside:
         seats = outside.table("seats")
         reached = len(outside.cluster.default.core.reachable)
-        with pytest.raises(StatementError, match="one row would be 2 MiB long, and 1 MiB are sent at most"):
+        with pytest.raises(StatementError, match="one row would be 2 MiB, above the limit of 1 MiB"):
             seats.insert([{"flight": 1, "seat": "x" * (2 << 20)}])
-        with pytest.raises(StatementError, match="the statement's values would be 2 MiB long, and 1 MiB"):
+        with pytest.raises(
+            StatementError, match="the statement's values would be 2 MiB, above the limit of 1 MiB"
+        ):
             seats.select(where=col("seat").isin([f"{n}" * (1 << 19) for n in range(4)]), isolation="snapshot")
         rows = [{"flight": number, "seat": "x" * (1 << 19)} for number in range(6)]
         assert seats.insert(rows).result().affected == 6
@@ -168,7 +170,7 @@ def test_the_routers_grow_and_shrink_from_outside(certs: Path) -> None:
         assert [process.node for process in cluster.members()] == ["r1", "r3"]
         with pytest.raises(SpecError, match="'r9': no running router has that name; available: r1"):
             cluster.add_router("r9")
-        with pytest.raises(SpecError, match="'r2': no member has that name; there are r1, r3"):
+        with pytest.raises(SpecError, match="'r2': no member has that name; available: r1, r3"):
             cluster.remove_router("r2")
         outside.create_table("kept", like={"key": [1]}, primary_key="key").insert([{"key": 1}]).result(
             PATIENCE_S

@@ -18,6 +18,9 @@ def in_loop(scenario: Callable[[asyncio.AbstractEventLoop, Agenda, list[str]], N
         loop = asyncio.get_running_loop()
         scenario(loop, Agenda(loop), log)
         await asyncio.sleep(0.05)
+        # After a stall the timer fires before chained callbacks have run.
+        for _ in range(20):
+            await asyncio.sleep(0)
 
     asyncio.run(main())
     return log

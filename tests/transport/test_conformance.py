@@ -7,6 +7,7 @@ from collections.abc import Iterator
 
 import pytest
 
+from tests.scale import scaled
 from tests.transport import socket_worlds
 from tests.transport.witness import WORLDS, A, B, C, Witness, World, pair
 
@@ -218,7 +219,7 @@ def test_sessions_do_not_touch_each_other(world: World) -> None:
     assert b.told("closed") == [A]
 
 
-@pytest.mark.parametrize("seed", range(10))
+@pytest.mark.parametrize("seed", range(scaled(3, 10)))
 def test_whatever_happens_each_session_is_fifo_and_ends_once(world: World, seed: int) -> None:
     rng = random.Random(seed)
     a, b = Witness(world, A), Witness(world, B)

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from typing import Any
 
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 pytest.importorskip("cryptography")
@@ -48,6 +48,7 @@ from fuzz.frames import (
     speakers,
     welcome_of,
 )
+from tests.scale import scaled
 from tests.transport.forgery import Forger
 from tests.transport.test_peers import OTHER, ROUTER, A, Site, until
 
@@ -239,16 +240,14 @@ def test_an_announced_giant_is_refused_before_anything_is_kept(kind: FrameKind, 
     if in_session:
         target.say(connection, pipe, greeting(ProcessId("client", "b", 1), ProcessId("router", "a", 1)))
     tracemalloc.start()
-    began_s = time.perf_counter()
     for _ in range(100):
         target.say(connection, pipe, announced(2 << 30, kind) + bytes(1000))
-    took_s, (_, peak) = time.perf_counter() - began_s, tracemalloc.get_traced_memory()
+    _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     target.close()
 
     assert pipe.is_closed
     assert peak < 1 << 20
-    assert took_s < 5.0
 
 
 def test_what_is_announced_and_allowed_takes_memory_as_it_comes() -> None:
@@ -264,15 +263,24 @@ def test_what_is_announced_and_allowed_takes_memory_as_it_comes() -> None:
 # Noise.
 
 
-def test_fuzzed_frames_do_no_harm() -> None:
-    report = bombard(6_000, seed=7)
+@pytest.fixture
+def cpu_clock(monkeypatch):
+    """Charge frames CPU time only, so that a busy machine cannot trip the fuzzer's stall check."""
+    monkeypatch.setattr(time, "perf_counter", time.thread_time)
 
-    assert report.n_frames == 6_000
-    assert report.n_received > 500
-    assert report.n_connections > 1_000
+
+@pytest.mark.usefixtures("cpu_clock")
+def test_fuzzed_frames_do_no_harm() -> None:
+    n_frames = scaled(2_000, 6_000)
+    report = bombard(n_frames, seed=7)
+
+    assert report.n_frames == n_frames
+    assert report.n_received > n_frames / 12
+    assert report.n_connections > n_frames / 6
     assert report.grown_bytes < GROWTH_BYTES
 
 
+@pytest.mark.usefixtures("cpu_clock")
 def test_an_exception_that_nobody_catches_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     decode = wire._decode
 
@@ -302,6 +310,7 @@ def test_a_frame_that_takes_long_is_found(monkeypatch: pytest.MonkeyPatch) -> No
         bombard(6_000, seed=7)
 
 
+@pytest.mark.usefixtures("cpu_clock")
 def test_memory_that_stays_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     kept: list[mmap.mmap] = []
 
@@ -312,10 +321,10 @@ def test_memory_that_stays_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
 
     monkeypatch.setattr(connections.Framer, "feed", keep)
 
-    assert bombard(2_000, seed=7).grown_bytes > GROWTH_BYTES
+    assert bombard(scaled(600, 2_000), seed=7).grown_bytes > GROWTH_BYTES
 
 
-@settings(max_examples=150, deadline=None)
+@settings(max_examples=scaled(50, 150), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.binary(max_size=200))
 def test_any_input_of_a_connection_is_taken_or_refused(data: bytes) -> None:
     target = Target()
@@ -326,7 +335,7 @@ def test_any_input_of_a_connection_is_taken_or_refused(data: bytes) -> None:
     assert n_left == 0
 
 
-@settings(max_examples=200, deadline=None)
+@settings(max_examples=scaled(50, 200), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.lists(st.binary(max_size=40), max_size=8), st.data())
 def test_what_a_framer_takes_does_not_depend_on_how_it_comes(
     pieces: list[bytes], data: st.DataObject

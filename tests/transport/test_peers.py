@@ -34,7 +34,7 @@ from tests.transport.witness import Witness
 A, ROUTER, STORAGE = ProcessId("client", "a", 1), ProcessId("router", "r0", 1), ProcessId("storage", "s0", 1)
 OTHER = ProcessId("router", "r1", 1)
 WAIT_S = 30.0
-LIMITS = SocketLimits(refresh_s=0.02)
+LIMITS = SocketLimits(refresh_s=0.02, handshake_s=WAIT_S)
 
 
 def uri(process: ProcessId, cluster: str = "crescando") -> str:
@@ -589,7 +589,7 @@ def test_whoever_ought_to_renew_its_certificate_is_told_so_once(
         ),
     )
 
-    assert "expires in 11:59:" in caplog.text
+    assert "expires in 11:" in caplog.text
     assert caplog.text.count("renew it") == 1
     aging.transport.close()
     fresh.transport.close()

@@ -18,12 +18,19 @@ from crescando.types import ProcessId
 from tests.transport.socket_worlds import SocketWorld, tcp, tls
 from tests.transport.witness import A, B, Witness, pair
 
-LIMITS = SocketLimits(handshake_bytes_max=200, handshake_s=0.05, queue_bytes_max=100_000)
+LIMITS = SocketLimits(handshake_bytes_max=200, handshake_s=300.0, queue_bytes_max=100_000)
+
+short_handshake = pytest.mark.parametrize("limits", [SocketLimits(handshake_s=0.05)], ids=["short"])
 
 
 @pytest.fixture
-def world() -> Iterator[SocketWorld]:
-    world = SocketWorld(("127.0.0.1", 0), limits=LIMITS)
+def limits():
+    return LIMITS
+
+
+@pytest.fixture
+def world(limits) -> Iterator[SocketWorld]:
+    world = SocketWorld(("127.0.0.1", 0), limits=limits)
     yield world
     world.close()
 
@@ -32,7 +39,7 @@ def stranger(world: SocketWorld) -> socket.socket:
     """Give a connection of somebody who speaks for himself."""
     assert isinstance(world.address, tuple)
     raw = socket.create_connection(world.address)
-    raw.settimeout(2.0)
+    raw.settimeout(30.0)
     world.settle()
     return raw
 
@@ -88,10 +95,13 @@ def test_whoever_breaks_the_handshake_is_cut_off(world: SocketWorld, said: bytes
     assert b.log == []
 
 
+@short_handshake
 def test_whoever_says_nothing_is_cut_off_in_time(world: SocketWorld) -> None:
     Witness(world, B)
     with stranger(world) as raw:
-        world.loop.run_until_complete(_pass(world, 2 * LIMITS.handshake_s))
+        while world.sockets._links:
+            world.settle()
+        world.settle()
 
         assert is_closed(raw)
 
@@ -104,12 +114,14 @@ async def _pass(world: SocketWorld, seconds: float) -> None:
     await done
 
 
+@short_handshake
 def test_a_dial_that_nobody_answers_is_refused_in_time(world: SocketWorld) -> None:
     a = Witness(world, A)
     with socket.create_server(("127.0.0.1", 0)) as mute:
         world.address = mute.getsockname()
         world.transport.connect(A, B)
-        world.loop.run_until_complete(_pass(world, 2 * LIMITS.handshake_s))
+        while not a.log:
+            world.settle()
     world.settle()
 
     assert a.log == [("refused", B)]

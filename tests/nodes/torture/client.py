@@ -37,6 +37,9 @@ BURSTS = (1, 1, 2, 4)
 OPEN_MAX = 256
 """Operations on their way; more are not asked for."""
 
+LAST_BURSTS = 60
+"""Bursts after the stop request, so that the amount of evidence does not depend on the machine's speed."""
+
 LAST_S = 60.0
 """How long the last outcomes may take, once the cluster is well."""
 
@@ -134,7 +137,11 @@ def main() -> int:
         bulk = Bulk(store.cluster, random.Random(f"{seed}/bulk"), first=int(number), stride=CLIENTS)
         threading.Thread(target=wait, name="stop", daemon=True).start()
         print("begun", flush=True)
-        while not stopped.wait(rng.expovariate(1 / PAUSE_S)):
+        n_left = LAST_BURSTS
+        while n_left:
+            time.sleep(rng.expovariate(1 / PAUSE_S))
+            if stopped.is_set():
+                n_left -= 1
             try:
                 load.burst()
             except CrescandoError as error:

@@ -154,7 +154,7 @@ def judge(evidence: Evidence) -> Found:
     written = {_key(each) for each in asked if each.is_written}
     for violation in wrong:
         # A position that the order does not have is a write, or a read, that never was.
-        (found.lost if "Q has no operation" in violation else found.wrong).append(violation)
+        (found.lost if "the log has no operation" in violation else found.wrong).append(violation)
     numbers = _numbers(q, asked)
     found.wrong += check_direct_reads(
         q, evidence.workload, outcomes=outcomes, steps=steps, asked=direct, numbers=numbers
