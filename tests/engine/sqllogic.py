@@ -16,8 +16,6 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-FOLDER = Path(__file__).parent.parent / "data" / "sqllogic"
-
 
 @dataclass(frozen=True)
 class Statement:

@@ -1,27 +1,53 @@
-"""The public SQL logic tests: every query that our dialect has gives the answer that is on file."""
+"""Supported queries of SQLite's public-domain sqllogictest corpus return the recorded results.
+
+``CRESCANDO_SQLLOGIC`` names a directory with the gzipped files listed below. A file's name is
+its path under the corpus's ``test/``, with ``-`` for ``/``. Quick runs use the start of each file.
+"""
 
 from __future__ import annotations
 
+import os
+from itertools import islice
+from pathlib import Path
+
 import pytest
 
-from tests.engine.sqllogic import FOLDER, Query, Statement, hashed, is_right, read_file
+from tests.engine.sqllogic import Query, Statement, hashed, is_right, read_file
 from tests.engine.sqllogic_store import Store, Tally
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
-INDEXED = ("index-commute", "index-delete", "index-orderby")
+INDEXED = (
+    "index-commute-10-slt_good_1",
+    "index-delete-10-slt_good_0",
+    "index-delete-100-slt_good_0",
+    "index-orderby-10-slt_good_1",
+)
 """Predicates and DELETEs, of which only sub-queries are not in our dialect."""
+
+OTHERS = (
+    "index-random-10-slt_good_0",
+    "random-aggregates-slt_good_0",
+    "random-groupby-slt_good_0",
+    "evidence-in1",
+    "evidence-in2",
+    "evidence-slt_lang_aggfunc",
+    "evidence-slt_lang_replace",
+    "evidence-slt_lang_update",
+)
 
 SHARES = {"alone": 1, "64 on each scan": 64}
 
 
-def run(prefixes: tuple[str, ...], share: int) -> Tally:
+def run(names: tuple[str, ...], share: int) -> Tally:
+    folder = os.environ.get("CRESCANDO_SQLLOGIC")
+    if not folder:
+        pytest.skip("set CRESCANDO_SQLLOGIC to a directory with the sqllogictest files")
     tally = Tally()
-    for prefix in prefixes:
-        paths = sorted(FOLDER.glob(f"{prefix}*.gz"))
-        assert paths, prefix
-        for path in paths:
-            tally += Store(share).run(read_file(path))
+    for name in names:
+        records = read_file(Path(folder) / f"{name}.test.gz")
+        tally += Store(share).run(islice(records, scaled(300, None)))
     print(tally)
     return tally
 
@@ -33,8 +59,8 @@ def test_all_predicates_and_deletes_give_what_is_on_file(share: int, kernel_set:
     tally = run(INDEXED, share)
 
     assert tally.wrong == []
-    assert tally.queries == 26_655
-    assert tally.statements == 12_312
+    assert tally.queries == scaled(667, 26_655)
+    assert tally.statements == scaled(423, 12_312)
     assert set(tally.skipped) == {
         "a sub-query, join or HAVING",
         "an index or setting, which a scan does not need",
@@ -43,10 +69,10 @@ def test_all_predicates_and_deletes_give_what_is_on_file(share: int, kernel_set:
 
 @pytest.mark.parametrize("share", SHARES.values(), ids=SHARES)
 def test_what_our_dialect_has_of_the_other_files_gives_what_is_on_file(share: int) -> None:
-    tally = run(("index-random", "random", "evidence"), share)
+    tally = run(OTHERS, share)
 
     assert tally.wrong == []
-    assert tally.queries >= 25_100
+    assert tally.queries >= scaled(850, 25_100)
     assert tally.statements >= 100
 
 
