@@ -271,11 +271,21 @@ def scalar_rule(term: Apply) -> Callable[..., Any]:
         "lower": lambda a: a.lower(),
         "upper": lambda a: a.upper(),
         "length": len,
+        "power": lambda a, b: power(float(number(a, kinds[0])), float(number(b, kinds[1]))),
         "substr": substr,
         "date_add": date_add,
         "date_diff": lambda a, b: a - b,
     }
     return rules[op]
+
+
+def power(base: float, exponent: float) -> Any:
+    try:
+        return math.pow(base, exponent)
+    except OverflowError:
+        return ERR[Cause.OVERFLOW]
+    except ValueError:
+        return ERR[Cause.INVALID_ARGUMENT]
 
 
 def decimal_arithmetic(op: str, a: Any, b: Any, real: bool, kind: DataType) -> Any:
