@@ -35,13 +35,14 @@ from crescando.engine.statement.operations import singles
 from crescando.engine.statement.shape import Apply, Kind
 from crescando.engine.storage.segment import Block
 from tests.engine.differential import Play, Shares
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
-CHUNKS = 40
-SEEDS_PER_CHUNK = 20
-BATCHES_PER_SEED = 25
-"""40 x 20 x 25 = 20,000 batches."""
+CHUNKS = scaled(2, 40)
+SEEDS_PER_CHUNK = scaled(12, 20)
+BATCHES_PER_SEED = scaled(15, 25)
+"""A full run has 40 x 20 x 25 = 20,000 batches."""
 
 BATCH_SIZE = 9
 
@@ -65,7 +66,7 @@ def test_random_batches_equal_the_oracle_and_sqlite(chunk: int, kernels_in_turn:
 
 def test_all_layouts_give_the_same_answers_to_the_same_batches() -> None:
     shares = Shares()
-    for seed in range(100_000, 100_012):
+    for seed in range(100_000, scaled(100_001, 100_012)):
         play(seed, shares, (1, 2, 3))
 
 
@@ -265,31 +266,31 @@ def tombstone_reused_under_an_older_read(patch: pytest.MonkeyPatch) -> None:
     )
 
 
-# Some bugs show only where rare things meet; their search begins where they do.
+# Each search starts at a seed known to expose the bug, and continues in case the generator changes.
 PLANTS: list[tuple[Plant, int, tuple[int, ...]]] = [
     (writes_before_reads, 0, ()),
-    (null_equals_null, 0, ()),
-    (trailing_nul_ignored, 0, ()),
+    (null_equals_null, 1, ()),
+    (trailing_nul_ignored, 1, ()),
     (duplicate_keys_born_twice, 0, ()),
-    (errors_are_false, 0, ()),
-    (nan_is_lowest, 10, ()),
-    (integers_compared_as_floats, 50, ()),
+    (errors_are_false, 1, ()),
+    (nan_is_lowest, 14, ()),
+    (integers_compared_as_floats, 80, ()),
     (matches_never_looked_up_again, 0, ()),
-    (pruned_by_a_column_updated_earlier, 0, ()),
-    (tombstone_reused_under_an_older_read, 0, ()),
-    (text_ranks_stale, 70, ()),
+    (pruned_by_a_column_updated_earlier, 1, ()),
+    (tombstone_reused_under_an_older_read, 1, ()),
+    (text_ranks_stale, 87, ()),
     (tombstones_seen, 0, ()),
     (scopes_ignored, 0, (2,)),
-    (upper_bounds_excluded, 0, ()),
-    (unknown_is_false, 0, ()),
-    (scales_ignored, 0, ()),
-    (decimals_overflow_unnoticed, 0, ()),
-    (null_group_lost, 0, ()),
-    (ties_cut_anyhow, 0, ()),
-    (nulls_last_ascending, 100, ()),
-    (first_rows_pruned_too_early, 0, ()),
-    (after_image_told_as_before, 0, ()),
-    (distinct_values_counted_per_piece, 0, ()),
+    (upper_bounds_excluded, 1, ()),
+    (unknown_is_false, 1, ()),
+    (scales_ignored, 13, ()),
+    (decimals_overflow_unnoticed, 32, ()),
+    (null_group_lost, 1, ()),
+    (ties_cut_anyhow, 6, ()),
+    (nulls_last_ascending, 111, ()),
+    (first_rows_pruned_too_early, 7, ()),
+    (after_image_told_as_before, 2, ()),
+    (distinct_values_counted_per_piece, 9, ()),
 ]
 
 

@@ -1,4 +1,4 @@
-"""Every SQL spelling in docs/functions.md equals its Python spelling, through a store of each engine."""
+"""The SQL and Python spellings in ``docs/reference/functions.md`` agree on both engines."""
 
 import re
 from datetime import UTC, date, datetime, timedelta
@@ -12,7 +12,7 @@ from crescando import agg, col, functions
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 
-REFERENCE = (Path(__file__).parents[2] / "docs" / "functions.md").read_text(encoding="utf-8")
+REFERENCE = (Path(__file__).parents[2] / "docs" / "reference" / "functions.md").read_text(encoding="utf-8")
 SPELLINGS = [
     (sql.replace("\\", ""), python)
     for cell, python in re.findall(r"^\| (`.*?`) \| `([^`]*)` \| .* \| .* \|$", REFERENCE, re.MULTILINE)

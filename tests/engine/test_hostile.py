@@ -8,7 +8,6 @@ SQLite's too. The bounds hold for making, binding, executing and refusing togeth
 from __future__ import annotations
 
 import re
-import time
 import tracemalloc
 from collections import Counter
 from functools import reduce
@@ -39,17 +38,16 @@ from tests.engine.generator import World
 from tests.engine.hostile import Attack, attack, honest_shape, valid_text
 from tests.engine.oracle import Effect, Oracle
 from tests.engine.sqlite_twin import SqliteTwin
-from tests.engine.workbench import CLIENT, Bench, apply, par, table
+from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
 SEED = 20_250
-ATTACKS = 1_600
-HONEST = 400
+ATTACKS = scaled(320, 1_600)
 
-LIMIT_S = 0.05
-SLACK = 5
-"""Shared machines are slower than the limit means; the printed maximum tells."""
+CALLS_MAX = 2_000_000
+"""Function calls allowed for one input, from parsing to the result."""
 
 MEMORY_MAX = 32 << 20
 
@@ -174,21 +172,6 @@ def small_table() -> tuple[Target, dict[str, ColumnRef]]:
     return target, {column.name: ColumnRef(column.id, column.type) for column in schema.columns}
 
 
-def timed(target: Target, attack: Attack) -> tuple[float, Answer, Operation | None]:
-    """Face an attack, again if it seems to have taken long: the machine is not ours alone.
-
-    Of processor time, since all of it is one thread's work.
-    """
-    best_s, answer, operation = float("inf"), ("", None), None
-    for _ in range(4):
-        begun_s = time.process_time()
-        answer, operation = target.face(attack)
-        best_s = min(best_s, time.process_time() - begun_s)
-        if best_s <= LIMIT_S:
-            break
-    return best_s, answer, operation
-
-
 def peak_bytes(target: Target, attack: Attack) -> int:
     tracemalloc.reset_peak()
     before = tracemalloc.get_traced_memory()[0]
@@ -196,20 +179,20 @@ def peak_bytes(target: Target, attack: Attack) -> int:
     return tracemalloc.get_traced_memory()[1] - before
 
 
-def test_attacks_are_refused_or_answered_right_and_soon(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_attacks_are_refused_or_answered_with_bounded_work(monkeypatch: pytest.MonkeyPatch) -> None:
     spy = Spy(monkeypatch)
     target, columns = small_table()
     random = Random(SEED)
     attacks = [attack(random, columns) for _ in range(ATTACKS)]
     target.face(Attack("warm-up", "i = 1 AND f < 2.5"))
     verdicts: Counter[str] = Counter()
-    slowest: list[tuple[float, str]] = []
+    most_calls = 0
     for each in attacks:
-        taken_s, answer, operation = timed(target, each)
+        (answer, operation), calls = count_calls(target.face, each)
         verdicts[answer[0]] += 1
-        slowest.append((taken_s, f"{each.name} {str(each.source)[:40]!r} {answer[0]}"))
+        most_calls = max(most_calls, calls)
+        assert calls <= CALLS_MAX, each.name
         judge(target, answer, operation)
-    slowest.sort(reverse=True)
     tracemalloc.start()
     try:
         widest = max((peak_bytes(target, each), f"{each.name} {str(each.source)[:40]!r}") for each in attacks)
@@ -217,33 +200,29 @@ def test_attacks_are_refused_or_answered_right_and_soon(monkeypatch: pytest.Monk
         tracemalloc.stop()
 
     print(f"seed {SEED}: {dict(verdicts)}")
-    print(*(f"{1e3 * taken_s:6.1f} ms {what}" for taken_s, what in slowest[:8]), sep="\n")
+    print(f"at most {most_calls} calls")
     print(f"{widest[0] / (1 << 20):6.1f} MiB {widest[1]}")
-    assert slowest[0][0] <= SLACK * LIMIT_S
     assert widest[0] <= MEMORY_MAX
-    assert verdicts["answered"] >= 100
-    assert verdicts["refused"] >= 1_000
+    assert verdicts["answered"] >= ATTACKS // 16
+    assert verdicts["refused"] >= ATTACKS * 5 // 8
     spy.check()
 
 
 def test_honest_texts_are_answered_as_by_the_oracle_and_sqlite() -> None:
-    slowest_s = 0.0
-    for seed in range(SEED, SEED + 20):
+    for seed in range(SEED, SEED + scaled(5, 20)):
         world = World(Random(seed), plain=True)
         target, twin = Target(world.schema), SqliteTwin(world.schema)
         twin.execute(target.load(*world.refill(300)))
-        for _ in range(HONEST // 20):
+        for _ in range(20):
             text, term, parameters = valid_text(world)
-            taken_s, answer, operation = timed(target, Attack("honest", text))
-            slowest_s = max(slowest_s, taken_s)
+            (answer, operation), calls = count_calls(target.face, Attack("honest", text))
+            assert calls <= CALLS_MAX, (seed, text)
             assert answer[0] == "answered", (seed, text, answer)
             judge(target, answer, operation)
             key = (Projection("k", ColumnRef(0, world.columns[0].type)),)
             tree = Operation(1, CLIENT, 1, Shape(Kind.READ, 7, 1, term, key), parameters, (FULL_RING,))
             assert sorted(answer[1]) == sorted(twin.execute(tree)), (seed, text)
         twin.close()
-    print(f"{HONEST} honest texts, the slowest in {1e3 * slowest_s:.1f} ms")
-    assert slowest_s <= SLACK * LIMIT_S
 
 
 @pytest.mark.parametrize(

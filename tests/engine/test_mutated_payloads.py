@@ -29,6 +29,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING
 from tests.engine.generator import as_column
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 REFUSED = (msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError)
 """What `roles.storage.core` takes for a malformed payload."""
@@ -110,7 +111,7 @@ def parameters(shape: Shape, random: Random) -> tuple[Any, ...]:
     return tuple(columns)
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", range(scaled(2, 8)))
 def test_a_changed_payload_is_refused_or_executed(seed: int) -> None:
     random, seen = Random(f"payloads {seed}"), Counter[str]()
     bench = Bench(SCHEMA, 8)

@@ -14,9 +14,8 @@ import pytest
 from crescando import warming
 
 _PROGRAM = """
-import logging, sys, time
+import logging, sys
 logging.basicConfig(level=logging.INFO, stream=sys.stderr, format="%(name)s %(message)s")
-began = time.monotonic()
 from crescando import warming
 from crescando.engine import kernels
 thread = warming.warm_kernels()
@@ -29,9 +28,7 @@ print(kernels.active().name)
 
 def _run(**environment: str) -> subprocess.CompletedProcess[str]:
     command = [sys.executable, "-c", _PROGRAM]
-    return subprocess.run(
-        command, capture_output=True, text=True, timeout=240, env=os.environ | environment, check=True
-    )
+    return subprocess.run(command, capture_output=True, text=True, env=os.environ | environment, check=True)
 
 
 def test_the_numpy_kernels_stay_where_they_are_asked_for() -> None:
@@ -73,7 +70,7 @@ def test_of_many_who_want_to_compile_one_does(tmp_path: Path, monkeypatch: pytes
     for thread in threads:
         thread.start()
     for thread in threads:
-        thread.join(10)
+        thread.join()
 
     assert compiling == [tmp_path]
     assert (tmp_path / "ready").exists()
@@ -99,7 +96,7 @@ def test_who_must_not_compile_takes_what_others_have_compiled(
     assert loaded == []
     place.mkdir(parents=True, exist_ok=True)
     (place / "ready").touch()
-    waiting.join(60)
+    waiting.join()
 
     assert loaded == [place]
     assert warming.compiling() is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import cProfile
 from typing import Any
 
 from crescando.engine.base import Failed, Results
@@ -121,3 +122,10 @@ class Bench:
         shape = Shape(Kind.READ, 1, 1, None, aggregates=(Aggregate(function, term, "a"),))
         (partials,) = self.run(self.operation(shape)).partials
         return finish(partials.states[0], 1).to_list()[0]
+
+
+def count_calls(function, *arguments):
+    """Return a function's result and its number of calls, a measure of work that ignores machine speed."""
+    profile = cProfile.Profile()
+    result = profile.runcall(function, *arguments)
+    return result, sum(entry.callcount for entry in profile.getstats())

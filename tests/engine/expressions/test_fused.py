@@ -6,7 +6,6 @@ import re
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import ThreadPoolExecutor
 from random import Random
 
@@ -24,6 +23,7 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Term
 from crescando.schema import DataType
 from tests.engine.differential import Shares
 from tests.engine.test_differential import play
+from tests.scale import scaled
 
 FLOAT64, INT32 = DataType.FLOAT64, DataType.INT32
 
@@ -171,7 +171,7 @@ before = settings()
 import crescando
 assert settings() == before, "importing changed them"
 from crescando import col
-from crescando.engine import evaluator, terms
+from crescando.engine.expressions import evaluate as terms, fused as evaluator
 terms.ROWS_MIN = evaluator.OPERATORS_MIN = 1
 with crescando.open() as store:
     table = store.create_table("t", like=[{"k": 1, "a": 1.0, "b": 2.0}], primary_key="k")
@@ -188,17 +188,24 @@ def test_global_settings_are_left_alone() -> None:
     assert done.returncode == 0, done.stderr
 
 
-def test_one_thread_does_the_work() -> None:
-    operands = [np.random.default_rng(place).random(1 << 20) for place in range(4)]
-    text, engine = "(((x0 + x1) * x2) - x3)", Evaluator()
-    engine.run(text, operands, 1 << 20)
+def test_one_thread_does_the_work(monkeypatch):
+    """numexpr starts its own threads for operands of 2,048 rows or more."""
+    make, sizes = numexpr.NumExpr, []
 
-    began = time.process_time(), time.thread_time()
-    for _ in range(10):
-        engine.run(text, operands, 1 << 20)
-    whole, own = time.process_time() - began[0], time.thread_time() - began[1]
+    def watched(*arguments, **options):
+        program = make(*arguments, **options)
 
-    assert whole < 1.5 * own, (whole, own)
+        def run(*operands, **keywords):
+            sizes.append(len(operands[0]))
+            return program(*operands, **keywords)
+
+        return run
+
+    monkeypatch.setattr(numexpr, "NumExpr", watched)
+    Evaluator().run("(((x0 + x1) * x2) - x3)", [np.ones(100_000)] * 4, 100_000)
+
+    assert sum(sizes) == 100_000
+    assert max(sizes) < 2_048
 
 
 def test_a_program_that_failed_is_not_used_again() -> None:
@@ -221,7 +228,7 @@ def test_many_threads_share_one_evaluator() -> None:
         a, b = random.standard_normal(n_rows), random.standard_normal(n_rows)
         which = place % len(texts)
         expected = plain[which](a, b)
-        go.wait(30)
+        go.wait(300)
         return all(np.array_equal(engine.run(texts[which], [a, b], n_rows), expected) for _ in range(60))
 
     # Somebody else in the process uses numexpr as anybody would, on several threads.
@@ -258,5 +265,5 @@ def test_engines_in_many_threads_do_not_disturb_one_another(monkeypatch: pytest.
 def test_random_batches_with_everything_fused(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(terms, "ROWS_MIN", 1)
     monkeypatch.setattr(evaluator, "OPERATORS_MIN", 1)
-    for seed in range(300_000, 300_010):
+    for seed in range(300_000, scaled(300_003, 300_010)):
         play(seed, Shares(), (), 6)

@@ -35,6 +35,7 @@ from tests.engine.differential import Layout, Play, Shares, split
 from tests.engine.reports import reports
 from tests.engine.workbench import CLIENT, Bench, apply, par
 from tests.engine.workbench import table as declare
+from tests.scale import scaled
 
 BATCHES_PER_SEED = 12
 
@@ -61,7 +62,7 @@ def play(seed: int, n_engines: int, shares: Shares, n_batches: int = BATCHES_PER
 
 
 @pytest.mark.differential
-@pytest.mark.parametrize("chunk", range(4))
+@pytest.mark.parametrize("chunk", range(scaled(1, 4)))
 def test_random_batches_equal_the_oracle_and_the_scan(chunk: int) -> None:
     shares = Shares()
     for seed in range(300_000 + 10 * chunk, 300_010 + 10 * chunk):

@@ -10,17 +10,18 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.errors import SpecError
 from crescando.spec import ClusterSpec
 from crescando.testing.simulation.run import run_seed
+from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation
 
 
 def test_seeds_with_faults_are_correct_on_dictionaries() -> None:
     outcomes = 0
-    for seed in range(6):
+    for seed in range(scaled(2, 6)):
         verdict = run_seed(seed, engine=KvEngine)
         assert verdict.is_correct, (seed, verdict.violations[:3])
         outcomes += verdict.counted["outcomes"]
-    assert outcomes > 300
+    assert outcomes > scaled(100, 300)
 
 
 def test_scan_and_dictionary_leave_the_same_trace() -> None:

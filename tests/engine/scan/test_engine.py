@@ -6,7 +6,7 @@ import math
 import os
 import subprocess
 import sys
-import time
+from pathlib import Path
 from random import Random
 from typing import Any
 
@@ -36,10 +36,11 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play
-from tests.engine.workbench import CLIENT, Bench, apply, par, table
+from tests.engine.workbench import CLIENT, Bench, apply, count_calls, par, table
+from tests.scale import scaled
 
 INT64, FLOAT64, STRING, DATE = DataType.INT64, DataType.FLOAT64, DataType.STRING, DataType.DATE
-ROOT = os.path.dirname(os.path.dirname(os.path.dirname(os.path.abspath(__file__))))
+ROOT = str(Path(__file__).resolve().parents[3])
 
 
 def counts(written: Any) -> tuple[int, int, Any, str | None]:
@@ -378,19 +379,19 @@ def test_small_windows_and_pieces_change_nothing(monkeypatch: pytest.MonkeyPatch
     monkeypatch.setattr(index, "PIECE_PAIRS", 16)
     monkeypatch.setattr(match, "PIECE_PAIRS", 16)
     monkeypatch.setattr(match, "_CROSS_ROWS_MAX", 8)
-    for seed in range(400_000, 400_030):
+    for seed in range(400_000, scaled(400_005, 400_030)):
         play(seed, Shares(), (), 6)
 
 
 def test_wide_evaluation_changes_nothing(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(match, "_CROSS_ROWS_MAX", 0)
-    for seed in range(600_000, 600_030):
+    for seed in range(600_000, scaled(600_005, 600_030)):
         play(seed, Shares(), (), 6)
 
 
 def test_windows_that_overflow_are_replayed_in_halves(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(order, "PAIRS_MAX", 60)
-    for seed in range(500_000, 500_030):
+    for seed in range(500_000, scaled(500_005, 500_030)):
         play(seed, Shares(), (), 6)
 
 
@@ -403,7 +404,7 @@ def test_replicas_with_other_hash_seeds_agree_byte_for_byte() -> None:
         "from crescando.engine.statement.shape import _encode_array\n"
         "told = hashlib.sha256()\n"
         "encode = msgspec.msgpack.Encoder(enc_hook=_encode_array).encode\n"
-        "for seed in range(6):\n"
+        f"for seed in range({scaled(2, 6)}):\n"
         "    game = Play(seed, plain=False, others=())\n"
         "    engine = game.layouts[0].engines[0]\n"
         "    execute = engine.execute\n"
@@ -441,28 +442,27 @@ def random_mix(bench: Bench, n: int, seed: int) -> list[Operation]:
     return [bench.operation(shapes[place % 2], random.randrange(5_000), 1) for place in range(n)]
 
 
-def test_large_batches_share_one_scan_in_bounded_time() -> None:
+def test_large_batches_share_one_scan_with_bounded_work() -> None:
     """Bounds are far above what is measured; a quadratic replay would miss them by far."""
     bench = Bench(table(("x", INT64), ("y", INT64)), 1 << 16)
     for start in range(0, 20_000, 5_000):
         bench.load(*((key, key % 5_000, 0) for key in range(start, start + 5_000)))
-    started = time.monotonic()
-    bench.run(*random_mix(bench, 10_000, 1))
-    assert time.monotonic() - started < 5
+    _, calls = count_calls(bench.run, *random_mix(bench, 10_000, 1))
+    assert calls < 1_000_000
 
     hot = bench.update_shape(
         apply("=", bench.col("k"), par(0, INT64)), y=apply("+", bench.col("y"), par(1, INT64))
     )
-    started = time.monotonic()
-    results = bench.run(*(bench.operation(hot, 7, 1) for _ in range(10_000)))
-    assert time.monotonic() - started < 10
+    results, calls = count_calls(bench.run, *(bench.operation(hot, 7, 1) for _ in range(10_000)))
+    assert calls < 1_000_000
     assert sum(written.counts[0].affected for written in reports(results.written)) == 10_000
 
     moving = bench.update_shape(
         apply("=", bench.col("y"), par(0, INT64)), y=apply("+", bench.col("y"), par(1, INT64))
     )
     value = bench.read(apply("=", bench.col("k"), par(0, INT64)), 7, names=("y",))[0]
-    started = time.monotonic()
-    results = bench.run(*(bench.operation(moving, value + step, 1) for step in range(2_000)))
-    assert time.monotonic() - started < 10
+    results, calls = count_calls(
+        bench.run, *(bench.operation(moving, value + step, 1) for step in range(2_000))
+    )
+    assert calls < 5_000_000
     assert all(written.counts[0].affected >= 1 for written in reports(results.written))

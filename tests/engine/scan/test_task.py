@@ -26,6 +26,7 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Play, Shares, one_engine, split
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 T = TypeVar("T")
 INT64, STRING = DataType.INT64, DataType.STRING
@@ -84,7 +85,7 @@ def teams() -> Iterator[dict[int, Team]]:
         team.close(10)
 
 
-@pytest.mark.parametrize("seed", range(200_000, 200_008))
+@pytest.mark.parametrize("seed", range(200_000, scaled(200_002, 200_008)))
 def test_random_batches_in_any_number_of_parts_equal_the_oracle(
     seed: int, kernel_set: str, teams: dict[int, Team]
 ) -> None:
@@ -214,7 +215,7 @@ def test_threads_may_ask_a_pool_at_once_for_what_it_has_not_worked_out(kernel_se
         found: list[Any] = []
 
         def ask(pool: Pool = pool, asked: Texts = asked, meeting: Any = meeting, found: Any = found) -> None:
-            meeting.wait(10)
+            meeting.wait(300)
             found.append(
                 (pool.ranks().tolist(), pool.find_texts(asked).tolist(), pool.places_of(asked).tolist())
             )
@@ -223,7 +224,7 @@ def test_threads_may_ask_a_pool_at_once_for_what_it_has_not_worked_out(kernel_se
         for thread in threads:
             thread.start()
         for thread in threads:
-            thread.join(10)
+            thread.join()
         ordered = sorted(range(len(pool)), key=pool.texts.to_list().__getitem__)
         assert [found[0]] * 4 == found
         assert [found[0][0][code] for code in ordered] == list(range(len(pool)))

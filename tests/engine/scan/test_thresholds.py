@@ -35,6 +35,7 @@ from crescando.engine.storage import table
 from crescando.runtime.scan_threads import Team
 from tests.engine import differential
 from tests.engine.differential import Play, Shares
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
@@ -95,7 +96,7 @@ def turn_down(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
         monkeypatch.setattr(module, name, value)
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", range(scaled(6, SEEDS)))
 def test_batches_equal_the_oracle_whatever_the_thresholds(
     seed: int, monkeypatch: pytest.MonkeyPatch, team: Team
 ) -> None:

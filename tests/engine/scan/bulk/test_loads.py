@@ -28,6 +28,7 @@ from crescando.errors import InvariantError
 from tests.engine.evolving import KINDS
 from tests.engine.loading import load
 from tests.engine.scan.bulk import test_loads_steps as steps
+from tests.scale import scaled
 
 N_ROUNDS = 30
 
@@ -46,7 +47,7 @@ def small(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(holding, "SMALL_ROWS", 24)
 
 
-@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in KINDS)])
+@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in scaled(["mixed"], KINDS))])
 @pytest.mark.usefixtures("small")
 def test_loads_among_operations_and_moves_equal_their_rows_one_by_one(
     chunk: int, kind: str, kernels_in_turn: str

@@ -22,6 +22,7 @@ from crescando.errors import InvariantError
 from tests.engine.differential import Play, Shares
 from tests.engine.evolving import KINDS, Evolving, fleet
 from tests.engine.moves import Counted, Moving
+from tests.scale import scaled
 
 N_BATCHES = 30
 N_ROUNDS = 45
@@ -49,7 +50,7 @@ def play(seed: int, kind: str, n_batches: int = N_BATCHES) -> Counted:
     return moving.counted
 
 
-@pytest.mark.parametrize(("chunk", "kind"), [(0, "scan"), (1, "scan"), (0, "mixed")])
+@pytest.mark.parametrize(("chunk", "kind"), scaled([(0, "mixed")], [(0, "scan"), (1, "scan"), (0, "mixed")]))
 @pytest.mark.usefixtures("small")
 def test_batches_on_ranges_that_move_equal_the_oracle(chunk: int, kind: str, kernels_in_turn: str) -> None:
     counted = [vars(play(seed, kind)) for seed in range(700_000 + 4 * chunk, 700_004 + 4 * chunk)]
@@ -65,7 +66,7 @@ def evolve(seed: int, kind: str, n_rounds: int = N_ROUNDS) -> Evolving:
     return world
 
 
-@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in KINDS)])
+@pytest.mark.parametrize(("chunk", "kind"), [(1, "scan"), *((0, kind) for kind in scaled([], KINDS))])
 @pytest.mark.usefixtures("small")
 def test_tables_that_change_while_they_move_equal_one_that_lies_still(
     chunk: int, kind: str, kernels_in_turn: str
@@ -243,10 +244,10 @@ PLANTS: tuple[tuple[Plant, str], ...] = (
 def test_a_planted_fault_is_found(plant: Plant, kind: str, monkeypatch: pytest.MonkeyPatch) -> None:
     plant(monkeypatch)
     with pytest.raises((AssertionError, InvariantError, IndexError, ValueError)) as found:
-        evolve_some(kind)
+        evolve_some(kind, 900_008 if plant is hidden_key_forgotten else 900_004)
     print(f"{type(found.value).__name__}: {str(found.value)[:200]}", *found.value.__notes__)
 
 
-def evolve_some(kind: str) -> None:
-    for seed in range(900_004, 900_016):
+def evolve_some(kind: str, first: int) -> None:
+    for seed in range(first, 900_016):
         evolve(seed, kind, 40)

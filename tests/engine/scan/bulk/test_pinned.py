@@ -11,6 +11,7 @@ import pytest
 
 from crescando.engine.base import PinnedRead, PinnedTables, ReadFault
 from crescando.engine.kv import KvEngine
+from crescando.engine.pinned_reads import strip_of
 from crescando.engine.scan.bulk import pinned as pins
 from crescando.engine.scan.bulk import range_snapshot as pieces
 from crescando.engine.scan.engine import ScanEngine
@@ -26,6 +27,7 @@ from crescando.types import FULL_RING, KeyRange
 from tests.engine.differential import CLIENTS, bag
 from tests.engine.evolving import Evolving
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 N_ROUNDS = 16
 
@@ -179,7 +181,7 @@ def evolve(seed: int, kind: str, n_rounds: int = N_ROUNDS) -> Pinning:
     return world
 
 
-@pytest.mark.parametrize(("chunk", "kind"), [(0, "scan"), (1, "scan"), (0, "kv")])
+@pytest.mark.parametrize(("chunk", "kind"), [*scaled([], [(0, "scan")]), (1, "scan"), (0, "kv")])
 @pytest.mark.usefixtures("small")
 def test_pins_show_what_they_had(chunk: int, kind: str, kernels_in_turn: str) -> None:
     worlds = [evolve(seed, kind) for seed in range(810_000 + 3 * chunk, 810_003 + 3 * chunk)]
@@ -294,7 +296,7 @@ def test_a_long_text_that_many_rows_share_fails_no_read(monkeypatch: pytest.Monk
 
 def test_positions_at_the_end_of_the_ring_are_in_the_last_strip() -> None:
     position = np.array([0, (1 << 64) - 1], np.uint64)
-    assert [pins.strip_of(int(at), FULL_RING, 7) for at in position] == [0, 6]
+    assert [strip_of(int(at), FULL_RING, 7) for at in position] == [0, 6]
 
 
 def test_a_read_goes_on_where_it_was_though_its_rows_are_found_by_another_path() -> None:

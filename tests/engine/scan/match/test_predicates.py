@@ -23,13 +23,14 @@ from tests.engine.differential import CLIENTS, Layout, check_batch, one_engine, 
 from tests.engine.generator import KEYS, World
 from tests.engine.oracle import Effect, Oracle
 from tests.engine.sqlite_twin import SqliteTwin, check_effect
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
-CHUNKS = 20
-SEEDS_PER_CHUNK = 10
+CHUNKS = scaled(2, 20)
+SEEDS_PER_CHUNK = scaled(4, 10)
 CASES_PER_SEED = 250
-"""20 x 10 x 250 = 50,000 predicates."""
+"""A full run has 20 x 10 x 250 = 50,000 predicates."""
 
 ROWS = 30
 BLOCK_ROWS = 8
@@ -124,7 +125,7 @@ def test_errors_in_the_order_of_the_plan_are_found(monkeypatch: pytest.MonkeyPat
     pytest.fail("the checker found nothing")
 
 
-SEEDS = 8
+SEEDS = scaled(1, 8)
 BATCHES = 2
 BESIDE = 64
 
@@ -132,7 +133,7 @@ BESIDE = 64
 @pytest.mark.parametrize("first", range(0, SEEDS, 4))
 def test_neighbours_block_sizes_and_copies_change_no_answer(first: int, kernel_set: str) -> None:
     """Nine operations give the same alone, beside 64 reads, beside 64 others, and on two copies."""
-    for seed in range(310_000 + first, 310_000 + first + 4):
+    for seed in range(310_000 + first, 310_000 + min(first + 4, SEEDS)):
         table = Table(seed, plain=False, n_rows=120)
         schema, random = table.world.schema, Random(seed)
         alone = one_engine(schema, 32, alone=True)

@@ -20,6 +20,7 @@ from tests.engine.differential import Shares
 from tests.engine.reports import reports
 from tests.engine.test_differential import play
 from tests.engine.workbench import Bench, apply, par, table
+from tests.scale import scaled
 
 INT8, INT64, STRING, MONEY = DataType.INT8, DataType.INT64, DataType.STRING, DataType.decimal(4, 2)
 
@@ -83,7 +84,7 @@ def _outcome(
     )
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", range(scaled(3, 12)))
 def test_a_hot_row_ends_as_if_step_by_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     assert _outcome(seed, 1, monkeypatch) == _outcome(seed, 1 << 30, monkeypatch)
 
@@ -120,7 +121,7 @@ def _key_operations(bench: Bench, seed: int, n: int) -> list[Operation]:
     return found
 
 
-@pytest.mark.parametrize("seed", range(16))
+@pytest.mark.parametrize("seed", range(scaled(3, 16)))
 def test_a_hot_key_ends_as_if_step_by_step(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     outcomes = [_outcome(seed, length, monkeypatch, _key_operations) for length in (1, 4, 1 << 30)]
     assert outcomes[0] == outcomes[1] == outcomes[2]
@@ -155,7 +156,7 @@ def test_writes_that_name_one_key_take_few_rounds(kind: Kind, monkeypatch: pytes
 def test_streaks_of_any_length_equal_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(streaks, "_LONG", 1)
     monkeypatch.setattr(streaks, "_PIECE", 2)
-    for seed in range(700_000, 700_040):
+    for seed in range(700_000, scaled(700_006, 700_040)):
         play(seed, Shares(), (), 6)
 
 

@@ -10,6 +10,7 @@ from crescando.engine.scan.write import matches as found
 from crescando.engine.scan.write import replay as order
 from crescando.engine.scan.write.matches import Found
 from tests.engine.differential import Play, Shares
+from tests.scale import scaled
 
 pytestmark = pytest.mark.differential
 
@@ -26,12 +27,12 @@ def play(first: int, n_seeds: int) -> None:
 @pytest.mark.parametrize("room", [0, 3, 40])
 def test_no_room_and_little_room_equal_the_oracle(room: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(found, "PAIRS_KEPT", room)
-    play(820_000, 8)
+    play(820_000, scaled(2, 8))
 
 
 def test_small_windows_equal_the_oracle(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(order, "WINDOW_PAIRS", 3)
-    play(821_000, 8)
+    play(821_000, scaled(2, 8))
 
 
 def test_matches_are_kept_and_a_lost_one_would_be_found(monkeypatch: pytest.MonkeyPatch) -> None:
