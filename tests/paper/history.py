@@ -19,10 +19,11 @@ from crescando.testing.checks.trace import Delivered
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import KeyRange, ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
-SEEDS = tuple(range(900, 908))
+SEEDS = tuple(range(900, scaled(903, 908)))
 SPAN_S, REST_S = 6.0, 20.0
 
 Id = tuple[ProcessId, int]

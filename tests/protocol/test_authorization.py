@@ -151,16 +151,18 @@ def test_a_client_has_the_right_whose_certificate_names_it_so() -> None:
         certificate(client, Identity("c", "client", ADMINISTRATOR)),
     ):
         assert other.right_fault_of("c", a) == (
-            "the certificate 1f of client/a gives no right to administer the cluster 'c'; one that does is "
-            "made by: crescando certs issue --admin client/a"
+            "the certificate 1f of client/a lacks the privilege to administer the cluster 'c'; "
+            "run: crescando certs issue --admin client/a"
         )
 
 
 def test_the_right_is_none_of_a_process(tmp_path: Path, forger: Forger) -> None:
     assert not any(ADMINISTRATOR in roles for roles in PERMITS)
-    with pytest.raises(CredentialsError, match="admin/a is a right and no process; name client/a too"):
+    with pytest.raises(
+        CredentialsError, match="admin/a is a privilege, not a process; also specify client/a"
+    ):
         forger.authority.issue("admin/a", path=tmp_path / "a.pem")
-    with pytest.raises(CredentialsError, match="admin/b is a right"):
+    with pytest.raises(CredentialsError, match="admin/b is a privilege"):
         forger.authority.issue("client/a", "admin/b", path=tmp_path / "a.pem")
 
 

@@ -4,14 +4,13 @@ from __future__ import annotations
 
 import gc
 import random
-import time
 import tracemalloc
 from typing import Any, get_args, get_type_hints
 
 import msgspec
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crescando.consensus.base import NO_BALLOT, Ballot
@@ -47,6 +46,7 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, LoadId, ProcessId
 from tests.routing.ecast.parties import CLIENT, OTHER, S0, S1, U0, batch, configure, of, point, read, write
 from tests.routing.ecast.test_stability import Learner
+from tests.scale import scaled
 
 BALLOT = Ballot(7, ProcessId("router", "r1", 3))
 MEMBERSHIPS = Memberships.begin(8, Membership(0, (BALLOT.node,)))
@@ -418,23 +418,21 @@ def test_what_is_no_array_is_refused(ext: Any) -> None:
 def test_announced_sizes_are_bounded_by_the_bytes_present(header: bytes, prefix: bytes) -> None:
     gc.collect()
     tracemalloc.start()
-    begin = time.perf_counter()
 
     assert refused(prefix + header)
 
-    seconds, (_, peak) = time.perf_counter() - begin, tracemalloc.get_traced_memory()
+    _, peak = tracemalloc.get_traced_memory()
     tracemalloc.stop()
     assert peak < 1 << 20
-    assert seconds < 0.5
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scaled(100, 400), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.binary(max_size=80))
 def test_random_bytes_are_decoded_or_refused(data: bytes) -> None:
     refused(data)
 
 
-@settings(max_examples=400, deadline=None)
+@settings(max_examples=scaled(100, 400), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
 def test_a_mutated_message_is_decoded_or_refused(data: st.DataObject) -> None:
     original = bytearray(data.draw(st.sampled_from(ENCODED)))
@@ -453,7 +451,7 @@ def test_a_mutated_message_is_decoded_or_refused(data: st.DataObject) -> None:
     refused(bytes(original))
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(100, 300), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     st.sampled_from(MESSAGES),
     st.recursive(

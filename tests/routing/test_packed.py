@@ -16,6 +16,7 @@ from crescando.routing.batch import Delivery, Submission, fault_of, offsets_of
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Inject, Route
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 from tests.protocol.test_codec import BALLOT, same
+from tests.scale import scaled
 
 CLIENT = ProcessId("client", "c1", 2)
 COLUMNS = "kind", "table", "replica_offset", "range_offsets", "range_low", "range_high", "payload_offsets"
@@ -253,7 +254,7 @@ def test_a_delivery_that_does_not_add_up_is_refused(change: dict[str, Any]) -> N
     assert refused(msgspec.structs.replace(good, **change))
 
 
-@pytest.mark.parametrize("seed", range(400))
+@pytest.mark.parametrize("seed", range(scaled(100, 400)))
 def test_any_change_gives_something_well_formed_or_nothing(seed: int) -> None:
     rng = random.Random(seed)
     good: Any = rng.choice(

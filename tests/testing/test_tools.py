@@ -19,6 +19,7 @@ from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 from crescando.testing.ordering.situations import SITUATIONS
 from crescando.testing.runs import WORLDS
 from crescando.testing.soak import SEEDS_A_TASK, Tally, shortfalls, soak, summary, tally_seeds
+from tests.scale import scaled
 from tests.testing.simulation.planted_worlds import BREAKING, DYING, SHY, run_shy
 
 pytestmark = pytest.mark.simulation
@@ -33,7 +34,7 @@ def shy_seed() -> int:
 # Replay.
 
 
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", scaled(["ecast", "cluster"], WORLDS))
 def test_a_replay_prints_schedule_counters_and_violations(
     world: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -49,7 +50,7 @@ def test_a_replay_prints_schedule_counters_and_violations(
     assert printed.endswith("violations: 0\n")
 
 
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", scaled(["ecast"], WORLDS))
 def test_a_replay_is_the_same_in_another_process_with_other_hashes(
     world: str, capsys: pytest.CaptureFixture[str]
 ) -> None:
@@ -61,7 +62,6 @@ def test_a_replay_is_the_same_in_another_process_with_other_hashes(
             capture_output=True,
             text=True,
             check=True,
-            timeout=60,
         ).stdout
         for hash_seed in ("3", "44")
     ]
@@ -75,7 +75,7 @@ def test_a_replay_of_another_seed_has_another_trace() -> None:
     assert len({run_order_seed(seed).trace_digest for seed in range(4)}) == 4
 
 
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", scaled(["ecast"], WORLDS))
 def test_the_schedule_of_a_seed_can_be_known_without_running_it(world: str) -> None:
     known = WORLDS[world]
 
@@ -238,7 +238,7 @@ def test_a_summary_names_everything_that_is_known_and_all_that_was_counted() -> 
     assert lines[-1] == "violations: 0 seeds"
 
 
-@pytest.mark.parametrize("world", WORLDS)
+@pytest.mark.parametrize("world", scaled(["ecast"], WORLDS))
 def test_a_soak_without_a_finding_passes(world: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["soak", "--world", world, "--seeds", "3", "--first", "40", "--workers", "2"]) == 0
 

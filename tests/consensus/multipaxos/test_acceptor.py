@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crescando.consensus.base import NO_BALLOT, Ballot
@@ -54,6 +54,7 @@ def test_the_incarnation_breaks_ties_between_equal_attempts() -> None:
     assert acceptor.on_accept(Accept(MIDDLE, 1, "x", 0)) == Nack(reborn)
 
 
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(requests)
 def test_promise_never_goes_back(sequence: list[Prepare | Accept[str]]) -> None:
     acceptor: Acceptor[str] = Acceptor()
@@ -66,6 +67,7 @@ def test_promise_never_goes_back(sequence: list[Prepare | Accept[str]]) -> None:
         assert isinstance(answered, Nack) == (request.ballot < before)
 
 
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(requests)
 def test_a_vote_is_replaced_only_by_one_of_a_ballot_at_least_as_high(
     sequence: list[Prepare | Accept[str]],

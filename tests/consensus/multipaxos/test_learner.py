@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from hypothesis import given
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crescando.consensus.multipaxos.learner import Learner
@@ -36,6 +36,7 @@ def test_no_ops_are_given_out_like_values() -> None:
     assert learner.values_from(1, 9, 1 << 20) == (None,)
 
 
+@settings(deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.permutations(range(1, 9)))
 def test_whatever_the_order_of_deciding_instances_come_ascending(order: list[int]) -> None:
     learner: Learner[str] = Learner()

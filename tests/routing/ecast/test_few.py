@@ -7,7 +7,7 @@ from typing import Any
 import msgspec
 import numpy as np
 import pytest
-from hypothesis import given, settings
+from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from crescando.routing import batch as batches
@@ -17,11 +17,12 @@ from crescando.routing.ecast.split import Shares
 from crescando.types import FULL_RING, KeyRange
 from tests.protocol.test_codec import same
 from tests.routing.ecast.parties import S0, S1, S2, of, read, write
+from tests.scale import scaled
 
 SCOPES = ((), (FULL_RING,), (KeyRange(0, 9), KeyRange(20, 29)))
 
 
-@settings(max_examples=300, deadline=None)
+@settings(max_examples=scaled(100, 300), deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(st.data())
 def test_few_messages_are_judged_as_many(data: st.DataObject) -> None:
     n = data.draw(st.integers(1, 4))
@@ -53,7 +54,7 @@ def test_few_messages_are_judged_as_many(data: st.DataObject) -> None:
         assert fault_of(messages) == told
 
 
-@settings(max_examples=100, deadline=None)
+@settings(max_examples=100, deadline=None, suppress_health_check=[HealthCheck.too_slow])
 @given(
     st.integers(1, 5),
     st.data(),

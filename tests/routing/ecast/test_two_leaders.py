@@ -30,6 +30,7 @@ from tests.routing.ecast.parties import (
     write,
 )
 from tests.routing.worlds import CLIENT
+from tests.scale import scaled
 
 ROUTERS = (R1, R2)
 
@@ -154,7 +155,7 @@ def test_a_late_decision_of_the_old_leader_behind_a_hole_is_skipped_until_sent_a
     assert [number for _, _, number in delivered(world, S0)] == [1, 2]
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(scaled(8, 25)))
 def test_whatever_two_leaders_do_everything_is_delivered_once_in_one_order(seed: int) -> None:
     rng = random.Random(seed)
     world, order = bench()

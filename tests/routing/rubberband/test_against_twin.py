@@ -37,8 +37,10 @@ from tests.routing.worlds import (
     random_ring,
     storage,
 )
+from tests.scale import scaled
 
 SEEDS = range(150)
+SAMPLED_SEEDS = scaled(SEEDS[:20], SEEDS)
 MESSAGES = 40
 
 
@@ -56,7 +58,7 @@ def outcomes(routes: Routes) -> list[object]:
     return [routes.routes[group] for group in routes.group.tolist()]
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int) -> None:
     rng = random.Random(seed)
     config = random_config(rng)
@@ -79,7 +81,7 @@ def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int) -> None:
     assert set(part.group.tolist()) == set(range(len(part.routes)))
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_bounds_on_memory_change_no_route(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     rng = random.Random(seed)
     config = random_config(rng)
@@ -119,7 +121,7 @@ def test_random_worlds_meet_the_hard_cases() -> None:
     assert min(met["ring"], met["table"] + met["no"], met["a"]) > 20, met
 
 
-@pytest.mark.parametrize("seed", range(120))
+@pytest.mark.parametrize("seed", range(scaled(20, 120)))
 def test_configuration_messages_do_what_the_twin_does(seed: int) -> None:
     rng = random.Random(seed)
     config = random_ring(rng)
@@ -127,7 +129,7 @@ def test_configuration_messages_do_what_the_twin_does(seed: int) -> None:
         config = _step(rng, config, random_config_message(rng, config, number))
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 def test_changes_of_the_keyspace_do_what_the_twin_does(seed: int) -> None:
     for _ in _walk_of_changes(random.Random(seed)):
         """Each step is compared with the twin's."""
@@ -168,7 +170,7 @@ def _step(rng: random.Random, config: Rubberband, message: Message) -> Rubberban
 
 def test_random_changes_meet_the_hard_cases() -> None:
     met: Counter[str] = Counter()
-    for seed in SEEDS:
+    for seed in SAMPLED_SEEDS:
         for before, message, after in _walk_of_changes(random.Random(seed)):
             n_ended = before.ring != after.ring
             n_left = len(after.changes) - len(before.changes)
@@ -184,11 +186,11 @@ def test_random_changes_meet_the_hard_cases() -> None:
             )
             met["waits for one it builds on"] += any(change.is_complete for change in after.changes)
 
-    assert min(met.values()) >= 15, met
-    assert min(met["begins as 1"], met["refused"], met["ends"], met["dropped"]) > 150, met
+    assert min(met.values()) >= scaled(1, 15), met
+    assert min(met["begins as 1"], met["refused"], met["ends"], met["dropped"]) > len(SAMPLED_SEEDS), met
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 def test_scopes_partition_the_touched_arcs_among_owners(seed: int) -> None:
     rng = random.Random(seed)
     config = random_config(rng)
@@ -228,7 +230,7 @@ def _overlap(some: Sequence[KeyRange], others: Sequence[KeyRange]) -> bool:
     return any(a.low <= b.high and b.low <= a.high for a in some for b in others)
 
 
-@pytest.mark.parametrize("seed", SEEDS)
+@pytest.mark.parametrize("seed", SAMPLED_SEEDS)
 def test_reads_use_as_few_processes_as_any_subset_could(seed: int) -> None:
     rng = random.Random(seed)
     config = random_config(rng)
@@ -261,7 +263,7 @@ def test_point_reads_go_to_one_process_and_point_writes_to_f(n: int, f: int) -> 
     assert len(whole) == -(-n // f)
 
 
-@pytest.mark.parametrize("seed", range(20))
+@pytest.mark.parametrize("seed", range(scaled(5, 20)))
 def test_routes_that_are_remembered_are_those_that_would_be_found(seed: int) -> None:
     rng = random.Random(seed)
     config = random_config(rng)

@@ -13,6 +13,7 @@ from crescando.routing.rubberband.balancing import PARTS, RingBalancer
 from crescando.routing.rubberband.placement import Weights, loads
 from crescando.types import KeyRange
 from tests.routing.worlds import CLIENT, config_message, simple, storage, super_
+from tests.scale import scaled
 
 GAIN = 0.1
 
@@ -57,7 +58,7 @@ def carried_out(config: Rubberband, body: Reconfigure, number: int) -> Rubberban
     return config
 
 
-@pytest.mark.parametrize("seed", range(25))
+@pytest.mark.parametrize("seed", range(scaled(6, 25)))
 def test_moves_lighten_the_heaviest_process_until_none_is_worth_it(seed: int) -> None:
     rng = random.Random(seed)
     rows = Rows(rng)

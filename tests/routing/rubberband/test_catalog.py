@@ -70,8 +70,8 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
     [
         (CreateTable(schema("a")), "'a' already exists"),
         (DropTable("bb"), "did you mean 'b'"),
-        (AddColumn("z", NEW), "no table is named 'z'"),
-        (DropColumn("z", "v"), "no table is named 'z'"),
+        (AddColumn("z", NEW), "table 'z' does not exist"),
+        (DropColumn("z", "v"), "table 'z' does not exist"),
         (AddColumn("a", ColumnDef("v", DataType.BOOL)), "'v' is declared twice"),
         (AddColumn("a", ColumnDef("", DataType.BOOL)), "non-empty"),
         (AddColumn("a", ColumnDef("x", DataType.BOOL, False)), "must be nullable"),
@@ -83,11 +83,11 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
         (CreateTable(TableSchema("c d", (ColumnDef("k", DataType.INT64, False),), "k")), "not an identifier"),
         (
             CreateTable(TableSchema("c", KEY, "k", partition=HashPartition(version=2))),
-            "version 2 is not known",
+            "version 2 is not supported",
         ),
         (
             CreateTable(TableSchema("c", KEY, "k", partition=RangePartition(0, 9, 0))),
-            "version 0 is not known",
+            "version 0 is not supported",
         ),
         (CreateTable(TableSchema("c", KEY, "k", ("k", "k"))), "names a column twice"),
         (CreateTable(TableSchema("c", WIDE, "k")), "4097 columns; at most 4096"),

@@ -42,6 +42,7 @@ from tests.routing.worlds import (
     storage,
     super_,
 )
+from tests.scale import scaled
 
 READ, WRITE = MessageKind.READ, MessageKind.WRITE
 STANDBY = ProcessId("storage", "standby")
@@ -171,7 +172,7 @@ def test_messages_of_strangers_are_void() -> None:
         (super_(0), Trust(OUTSIDER), 1, "is not a member"),
         (storage(0), DropTable("t"), 1, "may not change tables"),
         (CLIENT, CreateTable(schema("t")), 1, "already exists"),
-        (super_(0), DropTable("u"), 1, "no table is named"),
+        (super_(0), DropTable("u"), 1, "does not exist"),
         (CLIENT, CreateTable(TableSchema("u", (), "k")), 1, "invalid schema"),
         (CLIENT, AddColumn("t", ColumnDef("x", DataType.INT8, False)), 1, "must be nullable"),
         (CLIENT, DropColumn("t", "k"), 1, "part of a key"),
@@ -480,7 +481,7 @@ def test_value_cannot_be_changed() -> None:
         config.destset(config_message(CLIENT, DropTable("t")))[storage(0)] = ()  # type: ignore[index]
 
 
-@pytest.mark.parametrize("seed", range(50))
+@pytest.mark.parametrize("seed", range(scaled(15, 50)))
 def test_decoding_gives_an_equal_value_that_routes_alike(seed: int) -> None:
     config = random_config(random.Random(seed))
     before = config.encode()

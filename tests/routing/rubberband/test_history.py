@@ -52,6 +52,7 @@ from tests.routing.worlds import (
     storage,
     super_,
 )
+from tests.scale import scaled
 
 A, B, C, D = (storage(n) for n in range(4))
 NEW, NEWER = storage(8), storage(9)
@@ -102,7 +103,7 @@ class Account:
         )
 
 
-@pytest.mark.parametrize("seed", range(150))
+@pytest.mark.parametrize("seed", range(scaled(25, 150)))
 def test_whoever_is_told_everything_knows_what_there_is(seed: int) -> None:
     rng = random.Random(seed)
     config = random_ring(rng)

@@ -20,8 +20,9 @@ from crescando.routing.rubberband.placement import (
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.routing.worlds import storage
+from tests.scale import scaled
 
-SEEDS = range(20)
+SEEDS = range(scaled(5, 20))
 
 
 def some(rng: random.Random, n: int) -> list[int]:

@@ -23,6 +23,7 @@ from crescando.routing.rubberband.planner import Plan, make_plan
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import RING_MAX, KeyRange, ProcessId
 from tests.routing.worlds import storage
+from tests.scale import scaled
 
 A, B, C, D, E, F = (ProcessId("storage", name) for name in "abcdef")
 
@@ -118,7 +119,7 @@ def _is_possible(ring: Ring, transformation: Transformation) -> bool:
 
 
 @pytest.mark.parametrize("f", [1, 2, 3, 4])
-@pytest.mark.parametrize("n", range(1, 11))
+@pytest.mark.parametrize("n", range(1, scaled(8, 11)))
 def test_the_best_plan_is_the_one_that_brute_force_finds(n: int, f: int) -> None:
     if n < f:
         return
@@ -278,7 +279,7 @@ def test_one_that_does_not_answer_cannot_be_given_more() -> None:
         make_plan(ring, Contract(B), silent=frozenset({C}))
 
 
-@pytest.mark.parametrize("seed", range(60))
+@pytest.mark.parametrize("seed", range(scaled(15, 60)))
 def test_nobody_silent_has_a_part_in_any_plan(seed: int) -> None:
     rng = random.Random(seed)
     n = rng.randint(2, 8)

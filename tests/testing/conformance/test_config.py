@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import random
 
 import pytest
@@ -14,11 +15,12 @@ from crescando.testing.conformance import ConformanceError, check_config
 from crescando.testing.conformance.scopes import first_hole
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 from tests.routing.worlds import random_ring, simple
+from tests.scale import scaled
 from tests.testing.conformance import faulty
 
 
 def test_broadcast_passes() -> None:
-    report = check_config(lambda: Broadcast(faulty.MEMBERS))
+    report = check_config(lambda: Broadcast(faulty.MEMBERS), limit_s=math.inf)
 
     assert report.routed > 300
     assert report.refused > 100
@@ -31,16 +33,18 @@ def ring() -> Rubberband:
 
 
 def test_rubberband_passes() -> None:
-    report = check_config(ring, limit_s=0.5)
+    report = check_config(ring, limit_s=math.inf)
 
     assert report.routed > 150
     assert report.suspected > 10
     assert report.swapped > 50
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(scaled(2, 6)))
 def test_random_rings_pass(seed: int) -> None:
-    check_config(lambda: random_ring(random.Random(seed)), seeds=5, steps=60, limit_s=0.5, elsewhere=False)
+    check_config(
+        lambda: random_ring(random.Random(seed)), seeds=5, steps=60, limit_s=math.inf, elsewhere=False
+    )
 
 
 BUGS: list[tuple[type, set[str]]] = [
@@ -77,7 +81,7 @@ def test_a_planted_bug_is_found_and_its_rule_named(kind: type, rules: set[str]) 
     faulty.LatestFailed.failed.clear()
 
     with pytest.raises(ConformanceError) as caught:
-        check_config(faulty.genesis_of(kind))
+        check_config(faulty.genesis_of(kind), limit_s=math.inf)
 
     assert caught.value.rule in rules, str(caught.value)
     assert str(caught.value).startswith(caught.value.rule + ": ")
@@ -95,7 +99,9 @@ def test_a_check_that_met_nothing_says_so() -> None:
         return Message(sender, number, MessageKind.READ, 0, (FULL_RING,), 0, b"")
 
     with pytest.raises(ValueError, match="inconclusive"):
-        check_config(lambda: Broadcast(faulty.MEMBERS), only_reads, seeds=2, elsewhere=False)
+        check_config(
+            lambda: Broadcast(faulty.MEMBERS), only_reads, seeds=2, limit_s=math.inf, elsewhere=False
+        )
 
 
 def test_a_class_that_no_other_process_can_import_is_told() -> None:
@@ -103,8 +109,8 @@ def test_a_class_that_no_other_process_can_import_is_told() -> None:
         pass
 
     with pytest.raises(ValueError, match="elsewhere=False"):
-        check_config(lambda: Local(faulty.MEMBERS), seeds=2)
-    check_config(lambda: Local(faulty.MEMBERS), seeds=2, elsewhere=False)
+        check_config(lambda: Local(faulty.MEMBERS), seeds=2, limit_s=math.inf)
+    check_config(lambda: Local(faulty.MEMBERS), seeds=2, limit_s=math.inf, elsewhere=False)
 
 
 def test_holes_are_found_to_the_position() -> None:

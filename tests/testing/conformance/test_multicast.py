@@ -31,6 +31,7 @@ from crescando.testing.conformance.multicast import (
     snapshot_reads_under_faults,
 )
 from crescando.types import FULL_RING, ProcessId
+from tests.scale import scaled
 
 
 def router(
@@ -56,7 +57,7 @@ TRIALS = [(name, law) for name, subject in SUBJECTS.items() for law in laws_for(
 
 @pytest.mark.parametrize(("name", "law"), TRIALS, ids=[f"{name}-{law.__name__}" for name, law in TRIALS])
 def test_the_law_is_kept(name: str, law: Law) -> None:
-    for seed in range(3):
+    for seed in range(scaled(1, 3)):
         law(SUBJECTS[name], seed)
 
 

@@ -10,6 +10,7 @@ import pytest
 from crescando.testing.modelcheck.exhaustive import Explorer
 from crescando.testing.modelcheck.scope import Left
 from crescando.testing.modelcheck.state import END, SETTLE, Whole
+from tests.scale import scaled
 from tests.testing.modelcheck.membership_scopes import RECONFIGURATION_PLANTS
 from tests.testing.modelcheck.small_scopes import (
     CASES,
@@ -28,7 +29,7 @@ SCHEDULES = 100_000
 """Each scope has more distinct schedules than this."""
 
 
-@pytest.mark.parametrize("name", CASES)
+@pytest.mark.parametrize("name", scaled(["crash", "reset", "ecast"], CASES))
 def test_every_schedule_of_a_scope_is_correct(
     name: str, record_property: Callable[[str, object], None]
 ) -> None:
@@ -44,7 +45,11 @@ def test_every_schedule_of_a_scope_is_correct(
     assert not case.changes_leader or found.with_leader_change > 0
 
 
-@pytest.mark.parametrize("plant", [*PLANTS, *RECONFIGURATION_PLANTS], ids=lambda plant: plant.__name__)
+@pytest.mark.parametrize(
+    "plant",
+    scaled([PLANTS[0], PLANTS[-1], RECONFIGURATION_PLANTS[0]], [*PLANTS, *RECONFIGURATION_PLANTS]),
+    ids=lambda plant: plant.__name__,
+)
 def test_a_planted_fault_is_found(plant: Plant, record_property: Callable[[str, object], None]) -> None:
     with pytest.MonkeyPatch.context() as patch:
         case, kinds = plant(patch)

@@ -13,6 +13,7 @@ from crescando.testing.modelcheck.exhaustive import Explorer
 from crescando.testing.modelcheck.membership_scope import order_of
 from crescando.testing.modelcheck.scope import Facts, Left
 from crescando.testing.modelcheck.turns import DOWN
+from tests.scale import scaled
 from tests.testing.modelcheck.membership_scopes import (
     CHANGES,
     PAIR,
@@ -27,7 +28,7 @@ from tests.testing.modelcheck.small_scopes import R1, R2, R3, Plant
 pytestmark = pytest.mark.simulation
 
 
-@pytest.mark.parametrize("name", CHANGES)
+@pytest.mark.parametrize("name", scaled(["join", "leave", "leave_crash"], CHANGES))
 def test_a_change_comes_to_its_end_in_every_schedule(
     name: str, record_property: Callable[[str, object], None]
 ) -> None:

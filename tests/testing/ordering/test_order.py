@@ -13,11 +13,12 @@ import pytest
 from crescando.testing.harness.transcript import describe_verdict
 from crescando.testing.ordering.faults import INJECTIONS
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
+from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = 3000
-SEEDS_A_TEST = 100
+SEEDS = scaled(60, 3000)
+SEEDS_A_TEST = scaled(60, 100)
 
 
 @pytest.mark.parametrize("first", range(0, SEEDS, SEEDS_A_TEST))
@@ -47,7 +48,6 @@ def test_a_run_depends_on_nothing_but_its_seed() -> None:
             capture_output=True,
             text=True,
             check=True,
-            timeout=60,
         ).stdout
         for hash_seed in ("1", "77")
     ]

@@ -16,6 +16,22 @@ pytestmark = pytest.mark.simulation
 
 SEEDS = 200
 
+FOUND_AT = {
+    "let_a_suspicion_share_the_data_credit": 8,
+    "forget_a_promise_at_restart": 6,
+    "count_a_joiner_before_it_holds_the_tail": 27,
+    "promise_without_votes": 1,
+    "govern_by_the_newest_membership_at_once": 16,
+    "answer_an_old_ballot": 2,
+    "forget_watermarks_at_failover": 2,
+    "name_no_refusing_instance": 2,
+    "route_a_batch_by_its_first_config": 44,
+    "never_ask_a_router_again": 5,
+    "send_again_only_what_was_never_sent": 1,
+    "take_in_numbers_twice": 2,
+}
+"""Known failing seeds, tried first. The search covers the others in case runs have changed."""
+
 KINDS_OF_INTEREST: dict[str, tuple[str, ...]] = {
     "let_a_suspicion_share_the_data_credit": ("stuck",),
     "forget_a_promise_at_restart": ("usurp", "part_routers", "partition", "reset"),
@@ -37,7 +53,8 @@ def test_a_planted_fault_is_found(name: str, record_property: Callable[[str, obj
     with pytest.MonkeyPatch.context() as patch:
         factories = ORDER_PLANTS[name](patch)
         kinds = KINDS_OF_INTEREST.get(name, ORDER_KINDS)
-        found = next(((s, v) for s in range(SEEDS) if (v := _violations(s, factories, kinds))), None)
+        seeds = dict.fromkeys((FOUND_AT.get(name, 0), *range(SEEDS)))
+        found = next(((s, v) for s in seeds if (v := _violations(s, factories, kinds))), None)
     assert found is not None, f"{name} was not found within {SEEDS} seeds"
     seed, violations = found
     record_property("seed", seed)

@@ -32,6 +32,7 @@ from crescando.routing.ecast.outgoing import Outgoing
 from crescando.routing.ecast.stability import Window
 from crescando.routing.rubberband.messages import Leave, Suspect, encode_message
 from crescando.types import MessageKind, ProcessId
+from tests.scale import full_only
 from tests.testing.simulation.measured import (
     CONFIG_CREDIT_BYTES,
     OPERATION_WIRE_BYTES,
@@ -209,14 +210,20 @@ def accusation(accuser: ProcessId, accused: ProcessId, number: int) -> Submissio
 @pytest.mark.parametrize(
     ("scenario", "reached"),
     [
-        (paused_destination, {"an outbox": 0.9, "on way": 0.5, "undecided": 0.35}),
-        (stuck_engine, {"queue": 0.9, "an outbox": 0.5}),
-        (deaf_client, {"outcomes": 0.5, "on way": 0.5}),
-        (paused_router, {"learned values": 0.9, "votes": 0.9}),
-        (unanswered_rounds, {"held reads": 0.9, "a client's held reads": 0.6, "attempts": 0.9}),
-        (greedy_senders, {"window": 0.9, "waiting": 0.9, "undecided": 0.9}),
+        pytest.param(
+            paused_destination, {"an outbox": 0.9, "on way": 0.5, "undecided": 0.35}, marks=full_only
+        ),
+        pytest.param(stuck_engine, {"queue": 0.9, "an outbox": 0.5}, marks=full_only),
+        pytest.param(deaf_client, {"outcomes": 0.5, "on way": 0.5}, marks=full_only),
+        pytest.param(paused_router, {"learned values": 0.9, "votes": 0.9}, marks=full_only),
+        pytest.param(
+            unanswered_rounds,
+            {"held reads": 0.9, "a client's held reads": 0.6, "attempts": 0.9},
+            marks=full_only,
+        ),
+        pytest.param(greedy_senders, {"window": 0.9, "waiting": 0.9, "undecided": 0.9}, marks=full_only),
         (everything_refused, {"refused": 0.25, "on way": 0.5}),
-        (voted_out_one_by_one, {"departed": 1.0, "outcomes": 1.0, "lost": 0.01}),
+        pytest.param(voted_out_one_by_one, {"departed": 1.0, "outcomes": 1.0, "lost": 0.01}, marks=full_only),
     ],
     ids=lambda value: getattr(value, "__name__", ""),
 )
@@ -261,6 +268,7 @@ def test_an_engine_that_is_stuck_closes_the_loop() -> None:
     assert core._is_busy, "it is asked for one cycle and never ends it"
 
 
+@full_only
 def test_others_go_on_beside_a_client_that_reads_nothing_and_it_goes_on_when_it_reads() -> None:
     cluster = deaf_client(5.0)
     reader, other = cluster.loads
@@ -274,6 +282,7 @@ def test_others_go_on_beside_a_client_that_reads_nothing_and_it_goes_on_when_it_
     assert all(load.script.core.n_in_flight == 0 for load in cluster.loads)
 
 
+@full_only
 def test_one_whose_engine_is_stuck_is_voted_out_although_it_answers_and_the_others_go_on() -> None:
     spec = replace(
         SPEC,
@@ -321,15 +330,38 @@ def drop_nothing(self: Backlog[Any], upto: int, notice: Any) -> Iterator[Any]:
     ("owner", "name", "leak", "scenario", "found"),
     [
         (Outgoing, "_allowed", lambda self, head: len(head), lambda: paused_destination(3.0), "on way"),
-        (Client, "_may_submit", lambda self, now_s: True, lambda: paused_destination(45.0), "undecided"),
-        (Window, "forget_lost", lambda self, *_: None, voted_out_one_by_one, "lost long ago"),
-        (mseq_module, "DEPARTED_MAX", 1 << 20, voted_out_one_by_one, "departed"),
+        pytest.param(
+            Client,
+            "_may_submit",
+            lambda self, now_s: True,
+            lambda: paused_destination(45.0),
+            "undecided",
+            marks=full_only,
+        ),
+        pytest.param(
+            Window,
+            "forget_lost",
+            lambda self, *_: None,
+            voted_out_one_by_one,
+            "lost long ago",
+            marks=full_only,
+        ),
+        pytest.param(mseq_module, "DEPARTED_MAX", 1 << 20, voted_out_one_by_one, "departed", marks=full_only),
         (WrittenRecord, "keep", keep_everything, voted_out_one_by_one, "outcomes"),
         (Allowance, "admits", lambda self, *_: True, unanswered_rounds, "held reads"),
         (Learner, "trim", lambda self, *_: None, paused_router, "learned values"),
         (Backlog, "drop", drop_nothing, lambda: paused_destination(2.0), "backlog of what is stable"),
-        (Application, "hold_confirms", lambda self, *_: None, lambda: stuck_engine(10.0), "queue"),
-        (proposer_module, "CONFIG_CREDIT_BYTES", 1 << 30, greedy_senders, "waiting"),
+        pytest.param(
+            Application,
+            "hold_confirms",
+            lambda self, *_: None,
+            lambda: stuck_engine(10.0),
+            "queue",
+            marks=full_only,
+        ),
+        pytest.param(
+            proposer_module, "CONFIG_CREDIT_BYTES", 1 << 30, greedy_senders, "waiting", marks=full_only
+        ),
     ],
     ids=[
         "credit is ignored",

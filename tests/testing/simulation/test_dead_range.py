@@ -11,11 +11,12 @@ from crescando.schema import ColumnDef, DataType
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.workload import SCHEMA
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.test_lost_outcomes import Story
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = range(5)
+SEEDS = range(scaled(1, 5))
 SPEC = ClusterSpec(routers=3, storages=3, supers=3, replication=1)
 END_S = 20.0
 

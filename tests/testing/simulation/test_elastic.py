@@ -1,7 +1,6 @@
 """Clusters that grow, shrink and heal under seeds: no row is lost, doubled, shown stale or left behind.
 
-`CRESCANDO_ELASTIC_SEEDS` says how many seeds are run instead of 300: `make test` sets it to
-what fits a run of all tests, `make soak-elastic-seeds` to what is asked for.
+`CRESCANDO_ELASTIC_SEEDS` overrides the number of seeds, which is 3, or 20 at full scale.
 """
 
 from __future__ import annotations
@@ -23,13 +22,14 @@ from crescando.testing.simulation.elastic import (
     run_elastic_seed,
 )
 from crescando.testing.simulation.stages import STEPS
+from tests.scale import full_only, scaled
 from tests.testing.simulation.elastic_runs import run_elastic
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = int(os.environ.get("CRESCANDO_ELASTIC_SEEDS", "300"))
-SEEDS_A_TEST = 10
+SEEDS = int(os.environ.get("CRESCANDO_ELASTIC_SEEDS", scaled(3, 20)))
+SEEDS_A_TEST = scaled(3, 10)
 
 ROUNDS = 40
 """Of the crash matrix: every step of every transformation once; `make soak-elastic` runs more."""
@@ -53,7 +53,7 @@ def test_every_elastic_seed_is_correct(first: int) -> None:
     assert counted["basic_reads"] >= 5 * SEEDS_A_TEST, "too few basic reads are answered"
 
 
-@pytest.mark.parametrize("seed", range(1_000, 1_005))
+@pytest.mark.parametrize("seed", range(1_000, scaled(1_001, 1_005)))
 def test_elastic_seeds_are_correct_with_the_other_engine(seed: int) -> None:
     verdict = run_elastic_seed(seed, engine=KvEngine)
 
@@ -76,6 +76,7 @@ def test_a_super_that_heals_is_struck_as_an_administrator_only_if_a_majority_is_
     assert not world.newest().failed
 
 
+@full_only
 def test_seed_214_keeps_the_only_super_though_its_cure_is_aimed_at() -> None:
     """Its cure of `s1` is catching up when the administrator of any change is to crash."""
     verdict = run_elastic(214)
@@ -85,6 +86,7 @@ def test_seed_214_keeps_the_only_super_though_its_cure_is_aimed_at() -> None:
     assert "crash_admin_at_catching_up" not in verdict.counted
 
 
+@full_only
 def test_an_elastic_run_depends_on_nothing_but_its_seed() -> None:
     first, second = (run_elastic(3) for _ in range(2))
 
@@ -92,13 +94,17 @@ def test_an_elastic_run_depends_on_nothing_but_its_seed() -> None:
     assert first.counted == second.counted
 
 
-@pytest.mark.parametrize("first", range(0, ROUNDS, ROUNDS_A_TEST))
-def test_an_elastic_cluster_survives_a_crash_at_any_step(first: int) -> None:
+@pytest.mark.parametrize(
+    "numbers",
+    scaled([range(9, ROUNDS, 18)], [range(n, n + ROUNDS_A_TEST) for n in range(0, ROUNDS, ROUNDS_A_TEST)]),
+    ids=str,
+)
+def test_an_elastic_cluster_survives_a_crash_at_any_step(numbers: range) -> None:
     matrix = Matrix()
-    for number, aim in list(enumerate(aims(ROUNDS)))[first : first + ROUNDS_A_TEST]:
-        matrix.rounds.append(run_round(number, aim, engine=small_engine))
+    for number in numbers:
+        matrix.rounds.append(run_round(number, aims(ROUNDS)[number], engine=small_engine))
     assert not matrix.failing, matrix.table()
-    assert sum(each.struck for each in matrix.rounds) >= ROUNDS_A_TEST // 2, matrix.table()
+    assert sum(each.struck for each in matrix.rounds) >= len(numbers) // 2, matrix.table()
 
 
 def test_the_elastic_matrix_goes_through_everything() -> None:

@@ -15,6 +15,7 @@ from crescando.testing.checks.judge import ConfigJudge
 from crescando.testing.harness.faults import Fault, draw_faults
 from crescando.testing.simulation.run import judge_cluster, load, run_to_rest
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 from tests.testing.simulation.test_joining import HealingCluster
 
@@ -79,12 +80,12 @@ def run(seed: int) -> tuple[list[str], list[Fault], int]:
     return violations, faults, sum(process not in first for process in config.ring.processes)
 
 
-@pytest.mark.parametrize("first", [0, 5])
+@pytest.mark.parametrize("first", scaled([0], [0, 5]))
 def test_standbys_take_the_places_of_the_dead_and_nothing_is_lost(first: int) -> None:
     healed = 0
-    for seed in range(first, first + 5):
+    for seed in range(first, first + scaled(2, 5)):
         violations, faults, n = run(seed)
         assert not violations, f"seed {seed}, faults {faults}: {violations[:5]}"
         healed += n
 
-    assert healed >= 2
+    assert healed >= scaled(1, 2)

@@ -7,6 +7,7 @@ from collections.abc import Callable
 import pytest
 
 from crescando.testing.simulation.elastic import ELASTIC_KINDS
+from tests.scale import scaled
 from tests.testing.simulation.elastic_plants import AIMED_AT, BREAKS, ELASTIC_PLANTS, NAMED_BY
 from tests.testing.simulation.elastic_runs import run_elastic
 
@@ -18,7 +19,9 @@ FOUND_AT = {"count_layouts": 16, "take_the_image_before_the_batch": 22}
 """Where the search begins for what few seeds find; should runs have changed since, the others follow."""
 
 
-@pytest.mark.parametrize("name", ELASTIC_PLANTS)
+@pytest.mark.parametrize(
+    "name", scaled(["take_the_image_before_the_batch", "keep_what_was_given_up"], ELASTIC_PLANTS)
+)
 def test_a_planted_fault_is_found(
     name: str, monkeypatch: pytest.MonkeyPatch, record_property: Callable[[str, object], None]
 ) -> None:

@@ -12,13 +12,14 @@ from crescando.routing.rubberband.keyspace import Contract, Expand, Transformati
 from crescando.testing.simulation.crash_matrix import SPEC
 from crescando.testing.simulation.elastic import ElasticCluster, judge_elastic
 from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
+from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
 SPAN_S = 6.0
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(scaled(1, 3)))
 def test_what_is_left_serves_and_expansions_bring_the_copies_back(seed: int) -> None:
     spec = replace(SPEC, storages=3, replication=3, healing=HealingPolicy("wait"))
     world = ElasticCluster(seed, engine=small_engine, spec=spec, n_standbys=0)

@@ -28,6 +28,7 @@ from crescando.transport.simulated import SimulatedChannel
 from crescando.types import ProcessId
 from fuzz.frames import mutated
 from tests.protocol.test_codec import ENCODED, MESSAGES
+from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation
 
@@ -106,7 +107,7 @@ def run(seed: int, role: str = "client") -> tuple[SimulatedCluster, Hostility]:
     return world, hostility
 
 
-@pytest.mark.parametrize("seed", range(SEEDS))
+@pytest.mark.parametrize("seed", range(scaled(2, SEEDS)))
 def test_nobody_stops_whatever_a_client_says(seed: int) -> None:
     world, hostility = run(seed)
 
@@ -123,7 +124,7 @@ def test_nobody_stops_whatever_a_client_says(seed: int) -> None:
     assert world.nodes[good].core.n_in_flight == 0, f"seed {seed}"  # type: ignore[attr-defined]
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(scaled(1, 3)))
 @pytest.mark.parametrize("role", ["storage", "super"])
 def test_nobody_fails_whatever_a_storage_process_or_a_super_says(role: str, seed: int) -> None:
     """They may be declared failed for it; a router that is mad is another matter, since all trust it."""
@@ -134,7 +135,7 @@ def test_nobody_fails_whatever_a_storage_process_or_a_super_says(role: str, seed
     assert hostility.n_changed + hostility.n_refused > 0, f"seed {seed}"
 
 
-@pytest.mark.parametrize("seed", range(2))
+@pytest.mark.parametrize("seed", range(scaled(1, 2)))
 def test_nobody_fails_whatever_comes_as_a_copy(seed: int) -> None:
     """Ranges move, and what storage processes tell each other of it is changed."""
     world = ElasticCluster(seed, engine=small_engine, codec=True)

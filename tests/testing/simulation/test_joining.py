@@ -30,6 +30,7 @@ from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS, draw_faults
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 
 SPAN_S = 6.0
@@ -103,16 +104,19 @@ class Joining:
         return core.following if isinstance(core, Storage | Super) else None
 
 
-@pytest.mark.parametrize("first", range(0, 24, 8))
+SEEDS_A_TEST = scaled(3, 8)
+
+
+@pytest.mark.parametrize("first", range(0, scaled(3, 24), SEEDS_A_TEST))
 def test_whoever_joins_follows_the_order_from_its_join_on(first: int) -> None:
     told = 0
-    for seed in range(first, first + 8):
+    for seed in range(first, first + SEEDS_A_TEST):
         run = Joining(seed)
         violations, n = run.judge()
         assert not violations, f"seed {seed}, faults {run.faults}: {violations[:5]}"
         told += n
 
-    assert told >= 16
+    assert told >= 2 * SEEDS_A_TEST
 
 
 class Uninformed(Application):

@@ -1,6 +1,6 @@
 """Atomic loads under seeds: each is shown whole at one place or not at all, at every level of isolation.
 
-`CRESCANDO_LOADING_SEEDS` says how many seeds are run instead of 10.
+`CRESCANDO_LOADING_SEEDS` overrides the number of seeds, which is 2, or 10 at full scale.
 """
 
 from __future__ import annotations
@@ -22,12 +22,13 @@ from crescando.roles.storage.bulk.staging import Staging
 from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.routing.rubberband.loads import Loads
 from crescando.testing.simulation.loading import run_loading_seed
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = int(os.environ.get("CRESCANDO_LOADING_SEEDS", "10"))
-SEEDS_A_TEST = 5
+SEEDS = int(os.environ.get("CRESCANDO_LOADING_SEEDS", scaled(2, 10)))
+SEEDS_A_TEST = scaled(2, 5)
 
 PLANT_SEEDS = 12
 
@@ -124,7 +125,7 @@ PLANTS = (
 )
 
 
-@pytest.mark.parametrize("plant", PLANTS, ids=lambda plant: plant.__name__)
+@pytest.mark.parametrize("plant", scaled([leave_a_winner_out], PLANTS), ids=lambda plant: plant.__name__)
 def test_a_fault_planted_into_loads_is_found(
     plant: Callable[[pytest.MonkeyPatch], None],
     monkeypatch: pytest.MonkeyPatch,

@@ -20,11 +20,12 @@ from crescando.spec import ClusterSpec
 from crescando.testing.checks.workload import counts_of
 from crescando.testing.simulation.cluster import ClientScript, Outcome, SimulatedCluster
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = range(5)
+SEEDS = range(scaled(1, 5))
 SPEC = ClusterSpec(routers=3, storages=3, supers=3, replication=2)
 LONG_S = 60.0
 

@@ -11,6 +11,7 @@ from crescando.roles.storage.scheduler.backpressure import Memory
 from crescando.roles.supervisor.core import Super
 from crescando.spec import ClusterSpec
 from crescando.types import FULL_RING, ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.test_lost_outcomes import Story
 
 pytestmark = pytest.mark.simulation
@@ -25,7 +26,7 @@ def limit(story: Story, process: ProcessId, n_bytes: int) -> None:
     story.world.nodes[process].engine._block_rows = BLOCK_ROWS
 
 
-@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("seed", range(scaled(1, 3)))
 def test_the_smallest_stops_itself_and_no_acknowledged_write_is_lost(seed: int) -> None:
     story = Story(seed, SPEC)
     small, *others = sorted(story.world.storages())

@@ -18,6 +18,7 @@ from crescando.spec import ClusterSpec
 from crescando.testing.checks.workload import counts_of
 from crescando.testing.simulation.elastic import ElasticCluster
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 from tests.testing.simulation.test_lost_outcomes import LONG_S, Story
 
@@ -75,7 +76,7 @@ class MovingStory(Story):
         return [token for token in writes if ledger.answer(Inquire(1, (numbers[token],))).written]
 
 
-@pytest.mark.parametrize("seed", range(4))
+@pytest.mark.parametrize("seed", range(scaled(1, 4)))
 @pytest.mark.parametrize("victim", [OLD, NEW])
 def test_outcomes_are_told_whichever_side_of_the_move_dies(seed: int, victim: ProcessId) -> None:
     story = MovingStory(seed)

@@ -37,12 +37,13 @@ from crescando.testing.checks.workload import GROUPS, KEYS
 from crescando.testing.harness.faults import Fault
 from crescando.testing.simulation.cluster import ClientScript, SimulatedCluster
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = 20
+SEEDS = scaled(10, 20)
 END_S = 5.0
 ANSWER_S = 0.05
 """Within that an answer comes, unless something is wrong."""

@@ -16,6 +16,7 @@ from crescando.roles.storage.cycles import Execution
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import run_elastic_seed
 from crescando.testing.simulation.pins import PinningCluster, check_pins
+from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
 
@@ -94,7 +95,7 @@ PLANTS: dict[str, Callable[[pytest.MonkeyPatch], None]] = {
 }
 
 
-@pytest.mark.parametrize("name", PLANTS)
+@pytest.mark.parametrize("name", scaled(["let_later_writes_show"], PLANTS))
 def test_a_planted_fault_is_found(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     PLANTS[name](monkeypatch)
     for seed in SEEDS_PLANTED:

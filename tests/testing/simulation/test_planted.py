@@ -27,6 +27,7 @@ from crescando.routing.ecast.stability import entry_of
 from crescando.testing.harness.factories import Factories
 from crescando.testing.harness.faults import KINDS
 from crescando.types import FULL_RING
+from tests.scale import scaled
 from tests.testing.simulation.runs import run
 
 pytestmark = pytest.mark.simulation
@@ -352,7 +353,18 @@ def planted(plant: Plant) -> Iterator[Factories]:
         yield plant(patch)
 
 
-@pytest.mark.parametrize("name", PLANTS)
+SAMPLE = (
+    "let_two_scopes_overlap",
+    "answer_before_every_scope_has",
+    "call_an_applied_write_refused",
+    "call_a_confirmed_write_lost",
+    "read_whatever_the_session_has_seen",
+    "show_whatever_a_basic_reader_has_seen",
+)
+"""Bugs in results and isolation, which the cheaper ordering simulation cannot detect."""
+
+
+@pytest.mark.parametrize("name", scaled(SAMPLE, PLANTS))
 def test_a_planted_fault_is_found(name: str, record_property: Callable[[str, object], None]) -> None:
     with planted(PLANTS[name]) as factories:
         for seed in range(SEEDS):

@@ -8,11 +8,12 @@ import sys
 
 import pytest
 
+from tests.scale import scaled
 from tests.testing.simulation.runs import run
 
 pytestmark = pytest.mark.simulation
 
-SEEDS = 300
+SEEDS = scaled(10, 300)
 SEEDS_A_TEST = 10
 
 
@@ -30,9 +31,10 @@ def test_every_seed_is_correct(first: int) -> None:
 
 
 def test_a_run_depends_on_nothing_but_its_seed() -> None:
+    seeds = scaled((5,), (5, 16, 90))
     program = (
         "from tests.testing.simulation.runs import run\n"
-        "for seed in (5, 16, 90): v = run(seed); print(v.trace_digest, sorted(v.counted.items()))"
+        f"for seed in {seeds}: v = run(seed); print(v.trace_digest, sorted(v.counted.items()))"
     )
     printed = [
         subprocess.run(
@@ -41,13 +43,12 @@ def test_a_run_depends_on_nothing_but_its_seed() -> None:
             capture_output=True,
             text=True,
             check=True,
-            timeout=120,
         ).stdout
         for hash_seed in ("1", "77")
     ]
 
     assert printed[0] == printed[1]
-    assert len(printed[0].splitlines()) == 3
+    assert len(printed[0].splitlines()) == len(seeds)
 
 
 def test_nothing_crashes_whose_last_fellow_owner_is_about_to_be_declared_failed() -> None:

@@ -14,6 +14,7 @@ from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, judge_order
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
+from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
 
 SPEC = ClusterSpec(routers=3, storages=4, supers=3, replication=2)
@@ -47,7 +48,7 @@ def suspected(seed: int, *, both: bool) -> tuple[set[ProcessId], int]:
     return set(q.suspected), lone.suspicions
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(scaled(2, 6)))
 def test_a_lone_super_cut_off_from_all_storage_has_nobody_declared_failed(seed: int) -> None:
     gone, accusations = suspected(seed, both=seed % 2 == 0)
 
