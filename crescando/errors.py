@@ -250,7 +250,7 @@ class RowsRejectedError(OperationError):
         rows = "row was" if self.rejected == 1 else "rows were"
         return (
             f"{self.rejected} {rows} rejected and {self.affected} written; "
-            f"the smallest rejected key {self.key!r}: {self.cause}"
+            f"cause at the smallest rejected key {self.key!r}: {self.cause}"
         )
 
 

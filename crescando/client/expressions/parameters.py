@@ -341,7 +341,9 @@ def bindings(
         missing = [key for key in keys if key not in given]
         extra = [key for key in given if key not in set(keys)]
         said = (
-            f"no value for {missing[0]!r}" if missing else f"{extra[0]!r} is not a parameter of the statement"
+            f"no value for parameter {missing[0]!r}"
+            if missing
+            else f"{extra[0]!r} is not a parameter of the statement"
         )
         raise PredicateError(
             f"the statement has {counted(len(keys), 'parameter')} and was given "

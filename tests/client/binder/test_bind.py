@@ -335,9 +335,9 @@ def test_a_list_may_be_bound_to_in() -> None:
 @pytest.mark.parametrize(
     ("params", "said"),
     [
-        ((), "no value for 0"),
+        ((), "no value for parameter 0"),
         ((1, 2), "1 is not a parameter"),
-        ({"x": 1}, "no value for 0"),
+        ({"x": 1}, "no value for parameter 0"),
         ("1", r"write \('1',\)"),
         (([1],), "list"),
     ],
