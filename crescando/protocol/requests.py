@@ -169,12 +169,12 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
             return f"{self.process}: not executed: {found.fault}"
         lines = [
             f"{self.process}: {found.statement} on {found.table}, {found.n_rows:,} rows in "
-            f"{found.n_blocks:,} blocks, kernels in {found.kernels}",
+            f"{found.n_blocks:,} blocks, {found.kernels} kernels",
             *(
-                f"  {'by' if place == 0 else 'or'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
+                f"  {'unused' if place else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
                 for place, path in enumerate(found.paths)
             ),
-            f"  cycles of {1000.0 * self.cycle_s:.1f} ms share {self.cycle_operations:.0f} operations; "
+            f"  {self.cycle_operations:.0f} operations per {1000.0 * self.cycle_s:.1f} ms cycle; "
             f"{self.queued:,} queued; result expected in {1000.0 * self.expected_s:.1f} ms",
         ]
         return "\n".join(lines)
