@@ -15,6 +15,7 @@ from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.quorum import Membership
 from crescando.roles.client.core import Client
 from crescando.roles.storage.core import Storage
+from crescando.roles.storage.persistence import Journal
 from crescando.roles.supervisor.core import Super
 from crescando.routing.base import Multicast
 from crescando.routing.ecast.application import Application
@@ -69,6 +70,8 @@ class Assembly:
     multicast, broadcast : callable, optional
         Other implementations of the two layers (plug-ins, or the same ones
         with a recorder around them).
+    learned : int
+        The last consensus instance of recovered data.
     epoch : int
         The cluster epoch: one more each time a cluster is begun anew after it lost
         a majority of its routers.
@@ -82,10 +85,12 @@ class Assembly:
         multicast: MulticastFactory | None = None,
         broadcast: BroadcastFactory | None = None,
         epoch: int = 0,
+        learned: int = 0,
     ) -> None:
         self.spec = spec
         self.names = Names.of(spec)
         self.epoch = epoch
+        self.learned = learned
         self.config = config or Rubberband.genesis(
             storages=self.names.storages, replication=spec.replication, supers=self.names.supers
         )
@@ -122,7 +127,9 @@ class Assembly:
         leaderless_s = max(self.spec.router.leaderless_s, 2 * self.spec.paxos.election_s)
         return replace(self.spec.router, leaderless_s=leaderless_s)
 
-    def storage(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Storage:
+    def storage(
+        self, me: ProcessId, routers: tuple[ProcessId, ...] = (), journal: Journal | None = None
+    ) -> Storage:
         """Give a storage process's core: of a first ring member, or of one that joins on standby."""
         return Storage(
             me,
@@ -130,6 +137,7 @@ class Assembly:
             config=self._first_config(me),
             config_type=Rubberband,
             limits=replace(self.spec.storage, lease_s=self.spec.super_.suspicion_s / 2),
+            journal=journal,
         )
 
     def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Rubberband]:
@@ -166,4 +174,5 @@ class Assembly:
     def _multipaxos(
         self, me: ProcessId, membership: Membership, rng: random.Random
     ) -> AtomicBroadcast[Batch]:
-        return Replica(me, membership, self.spec.paxos, rng, epoch=self.epoch)
+        learned = self.learned if me in membership.members else 0
+        return Replica(me, membership, self.spec.paxos, rng, epoch=self.epoch, learned=learned)

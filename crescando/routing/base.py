@@ -330,6 +330,10 @@ class Multicast(Protocol):
         """Withhold or resume confirmations, to apply backpressure."""
         ...
 
+    def limit_confirms(self, position: int) -> None:
+        """Confirm nothing above a position until the limit is raised; called only by durable processes."""
+        ...
+
     def take_events(self) -> list[MulticastEvent]:
         """Return the deliveries and outcomes since the last call, in order."""
         ...

@@ -72,6 +72,8 @@ class Replica(Follower[V]):
         Timeouts and limits.
     rng : random.Random
         The only source of randomness, used for election jitter.
+    learned : int
+        The last instance of an earlier run; all initial members continue after it.
     epoch : int
         The cluster epoch. Routers of other epochs are ignored.
     """
@@ -84,8 +86,11 @@ class Replica(Follower[V]):
         rng: random.Random,
         *,
         epoch: int = 0,
+        learned: int = 0,
     ) -> None:
         super().__init__(me, membership, timing, rng, epoch)
+        self.learner.jump(learned)
+        self.acceptor.trim(learned)
         self.reconfiguration = Reconfiguration(me, timing.removal_s, timing.minimum)
         self.is_leader = False
         self._leader: Leader[V] | None = None

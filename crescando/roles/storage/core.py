@@ -10,6 +10,8 @@ order in `serving`, and what moves from process to process in `copies`.
 
 from __future__ import annotations
 
+from collections.abc import Callable
+from functools import partial
 from typing import Any, Protocol
 
 import msgspec
@@ -43,10 +45,11 @@ from crescando.roles.membership import Following, Retirement, configure
 from crescando.roles.storage.bulk.migration import Copies, Layout
 from crescando.roles.storage.bulk.migration_worker import Areas, TableChange
 from crescando.roles.storage.bulk.pins import Pins
-from crescando.roles.storage.bulk.staging import Staging
+from crescando.roles.storage.bulk.staging import Staging, work_of
 from crescando.roles.storage.cycles import CopyWork, Executed, Execution, Question, Weighing
 from crescando.roles.storage.deliveries import Arrivals
 from crescando.roles.storage.leased_reads import NO_LEASE, Serving
+from crescando.roles.storage.persistence import Configured, Journal, Persistence
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
 from crescando.roles.storage.scheduler.budget import Load, Mean
@@ -54,6 +57,7 @@ from crescando.routing.base import Config, ExpelledEvent, Multicast, ReadsEvent,
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, ReadRefused
 from crescando.routing.rubberband.loads import LoadOrder, Loads
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope
 
@@ -96,6 +100,8 @@ class Storage:
         The configuration before the first message; None for one that joins, on standby.
     config_type : type of StorageConfig
     limits : StorageLimits
+    journal : Journal, optional
+        Makes the process durable. Its engine then already holds the tables of `config`.
     """
 
     def __init__(
@@ -106,6 +112,7 @@ class Storage:
         config: StorageConfig | None,
         config_type: type[StorageConfig],
         limits: StorageLimits | None = None,
+        journal: Journal | None = None,
     ) -> None:
         self.me = me
         self.following = Following(me, config, config_type)
@@ -132,6 +139,14 @@ class Storage:
             late=self.staging.late,
         )
         self._areas = Areas()
+        self._journal = journal
+        self.persistence: Persistence | None = None
+        submit = partial(configure, multicast, me)
+        self._submit: Callable[[ConfigMessage], object] = submit
+        if journal is not None:
+            self.persistence = Persistence(lambda step: self.waiting.put(step, -1, 0), submit)
+            self._submit = self.persistence.submit
+            multicast.limit_confirms(self.persistence.logged)
         self.pins = Pins(
             me,
             self.limits,
@@ -190,7 +205,7 @@ class Storage:
         if self.following.is_joined:
             self.copies.begin(self.config)
             self.staging.follow(self.config)
-        for schema in self.tables:
+        for schema in self.tables if self._journal is None else ():
             self.waiting.put(TableChange(None, schema), -1, 0)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
@@ -275,6 +290,8 @@ class Storage:
         self.reporter.report(result.results)
         self.reporter.keep_replayed(result.moved.replayed)
         self.copies.on_executed(result.moved)
+        if self.persistence is not None and result.journal is not None:
+            self.persistence.on_executed(result.journal)
 
     def flush(self, now_s: float) -> Output:
         """Queue what was delivered, start a cycle if none runs, and send."""
@@ -299,14 +316,15 @@ class Storage:
         can_enter = bool(self.waiting)
         has_work = can_enter or has_questions or self.copies.has_work or self.pins.has_work
         if has_work and not self._is_busy and not self._out.stop:
-            self._out.execute = self._next_cycle()
-            self._is_busy, self._busy_since_s = True, now_s
+            self._start_cycle(now_s)
         self.reporter.ledgers.flush(now_s)
         self.staging.flush(now_s, delivered=self.multicast.delivered)
         for body in self.staging.take_to_say():
-            configure(self.multicast, self.me, body)
+            self._submit(body)
         self.copies.need(self.staging.needed())
         self._work_on_copies(now_s)
+        if self.persistence is not None:
+            self._persist(self.persistence, now_s)
         is_behind = self._restraint.look(self.waiting.backlog_s * self._mean.stretch, now_s)
         self.multicast.hold_confirms(self._is_over_budget or is_behind)
         protocol = self.multicast.flush(now_s)
@@ -327,11 +345,29 @@ class Storage:
         )
         return out
 
+    def _start_cycle(self, now_s: float) -> None:
+        cycle = self._out.execute = self._next_cycle()
+        self._is_busy, self._busy_since_s = True, now_s
+        if self.persistence is not None:
+            self.persistence.on_cycle(cycle.steps, cycle.upto if self.waiting else self.multicast.delivered)
+
+    def _persist(self, persistence: Persistence, now_s: float) -> None:
+        """Advance checkpoints and confirm what is logged."""
+        if not self.following.is_joined or self._out.stop:
+            return
+        persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=len(self.config.storages) == 1)
+        if not self._is_busy:
+            if self.waiting or persistence.status.is_writing:
+                self._start_cycle(now_s)
+            else:
+                persistence.logged = self.multicast.delivered
+        self.multicast.limit_confirms(persistence.logged)
+
     def _work_on_copies(self, now_s: float) -> None:
         """Say in the order what is to be said of copies, and see to their sessions."""
         self.copies.flush(now_s, is_full=self.memory.is_full)
         for body in self.copies.take_to_say():
-            configure(self.multicast, self.me, body)
+            self._submit(body)
         self._out.reset += self.copies.take_to_reset()
         self._out.connect += self.copies.take_to_connect(now_s)
 
@@ -376,6 +412,10 @@ class Storage:
         before = {table.id: table for table in self.tables}
         message, known = self.following.take(part, index)
         at = self.following.position
+        if self.persistence is not None:
+            orders = () if known is None else known.load_orders(message, self.config)
+            loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
+            self.waiting.put(Configured(at, self.config, loads), at, 0)
         if known is not None:
             self._follow_loads(message, known)
         else:
@@ -428,6 +468,7 @@ class Storage:
             tuple(admitted.written_bytes),
             self._copy_work(),
             self.pins.take_work(),
+            self._journal,
         )
 
     def _copy_work(self) -> CopyWork:

@@ -18,6 +18,7 @@ from crescando.engine.statement.shape import Shape
 from crescando.protocol.messages import Weighs
 from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Hand, Make, Moved
 from crescando.roles.storage.bulk.pin_worker import PinsDone, PinWork, TakePin
+from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
 from crescando.types import ProcessId, Scope
 
 
@@ -95,7 +96,7 @@ class CopyWork:
 class Execution:
     """One cycle's work: runs of operations, and what changes the engine between them."""
 
-    steps: tuple[Sequence[Entry] | Barrier | TakePin, ...]
+    steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep, ...]
     upto: int
     cancelled: Cancelled | None = None
     questions: tuple[Question, ...] = ()
@@ -106,6 +107,7 @@ class Execution:
     """What the writes of each step take; of none, if it is not known."""
     copies: CopyWork = field(default_factory=CopyWork)
     pins: PinWork = field(default_factory=PinWork)
+    journal: Journal | None = None
 
     def run(
         self,
@@ -134,14 +136,21 @@ class Execution:
                 self.pins.images.take(step, engine)
             elif isinstance(step, Barrier):
                 areas.carry_out(step, engine)
+            elif isinstance(step, JournalStep):
+                assert self.journal is not None
+                self.journal.take(step, engine, areas.held)
             else:
-                results.extend(engine.execute(step, self.cancelled))
+                executed = engine.execute(step, self.cancelled)
+                results += executed
+                if self.journal is not None:
+                    self.journal.record(step, executed)
                 areas.note(step, written_bytes)
         told = tuple((each, engine.explain(each.shape, each.parameters)) for each in self.questions)
         took_s = 0.0 if clock is None else clock() - begin_s
         worked_s = 0.0 if processor is None else processor() - busy_from_s
+        logged = None if self.journal is None else self.journal.commit(took_s)
         weighed = tuple((each.asker, each.answer(engine)) for each in self.weighings)
-        has_operations = any(not isinstance(step, Barrier | TakePin) for step in self.steps)
+        has_operations = any(not isinstance(step, Barrier | TakePin | JournalStep) for step in self.steps)
         moved = self.copies.run(engine, clock, took_s if has_operations else None, weighs=self.weighs)
         beside_s = COPY_SHARE * took_s if has_operations else None
         pinned = self.pins.run(clock, beside_s)
@@ -152,7 +161,17 @@ class Execution:
             n_bytes = sum(each.n_bytes for each in results) + counted["bytes"]
             n_bytes += moved.n_bytes + pinned.n_bytes
         return Executed(
-            tuple(results), self.upto, took_s, worked_s, n_bytes, pinned_bytes, told, weighed, moved, pinned
+            tuple(results),
+            self.upto,
+            took_s,
+            worked_s,
+            n_bytes,
+            pinned_bytes,
+            told,
+            weighed,
+            moved,
+            pinned,
+            logged,
         )
 
     def _written_bytes(self) -> Iterable[int]:
@@ -193,3 +212,4 @@ class Executed:
     weighed: tuple[tuple[ProcessId, Weighs], ...] = ()
     moved: Moved = field(default_factory=Moved)
     pinned: PinsDone = field(default_factory=PinsDone)
+    journal: JournalStatus | None = None

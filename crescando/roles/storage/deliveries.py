@@ -27,6 +27,7 @@ from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import Barrier
 from crescando.roles.storage.bulk.pin_worker import TakePin
 from crescando.roles.storage.outcome_cache import Ledger
+from crescando.roles.storage.persistence import JournalStep
 from crescando.roles.storage.scheduler.admission import Admission
 from crescando.roles.storage.scheduler.batches import Bunch
 from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, KnownShape, Shapes, decode_together
@@ -76,7 +77,9 @@ class Arrivals:
         fail: Callable[[ProcessId, Failed], None],
         stage: Stage,
     ) -> None:
-        self.waiting: Admission[Barrier | TakePin] = Admission(limits.cycle_operations, limits.cycle_s)
+        self.waiting: Admission[Barrier | TakePin | JournalStep] = Admission(
+            limits.cycle_operations, limits.cycle_s
+        )
         self.shapes = Shapes(limits.shapes, limits.shapes_bytes)
         self._records_max = limits.records
         self._ledger = ledger

@@ -67,6 +67,7 @@ class Application:
         self.next_number = 1
         self.acknowledged = 0
         self._holds_confirms = False
+        self._confirm_limit = 1 << 63
         self.is_expelled = False
         self.fenced = 0
         self.confirmed: int = NO_POSITION
@@ -100,6 +101,10 @@ class Application:
     def hold_confirms(self, hold: bool) -> None:
         """Withhold confirmations: the routers then send only what credit allows."""
         self._holds_confirms = hold
+
+    def limit_confirms(self, position: int) -> None:
+        """Confirm nothing above a position until the limit is raised."""
+        self._confirm_limit = position
 
     def take_events(self) -> list[MulticastEvent]:
         """Give what happened since the last call, in order."""
@@ -165,7 +170,7 @@ class Application:
             self.lead = peer
             self._outgoing.restart(message.learned, message.credit)
             if not self._holds_confirms:
-                self.confirmed = self.delivered
+                self.confirmed = min(self.delivered, self._confirm_limit)
             # What is withheld is owed to the new leader.
             self._confirm_to = peer if self.confirmed < self.delivered else None
             self._out.send.append((peer, Resume(message.ballot, self.delivered, self.confirmed)))
@@ -273,8 +278,12 @@ class Application:
                     submission = msgspec.structs.replace(submission, acknowledged=self.acknowledged)
                 self._out.send.append((self.lead, Route(submission)))
         if self._confirm_to is not None and not self._holds_confirms:
-            self._out.send.append((self._confirm_to, Confirm(self.delivered)))
-            self._confirm_to, self.confirmed = None, self.delivered
+            upto = min(self.delivered, self._confirm_limit)
+            if upto > self.confirmed or upto == self.delivered:
+                self._out.send.append((self._confirm_to, Confirm(upto)))
+                self.confirmed = upto
+            if upto == self.delivered:
+                self._confirm_to = None
         out, self._out = self._out, Output()
         if self._reconnect:
             out.wake_at_s = min(self._reconnect.values())

@@ -14,6 +14,7 @@ reconfigure            clients with the right to administer (a router that
 ready                  the receiver of a copy under way
 drop                   such clients, supers, and who sends or receives in a change
 steps of loads         clients; that a lease is over supers, that a load is here storage processes
+sync                   storage processes
 pin                    clients, of tables that exist
 =====================  ====================================================
 
@@ -46,6 +47,7 @@ from crescando.routing.rubberband.messages import (
     Ready,
     Reconfigure,
     Suspect,
+    Sync,
     Trust,
     decode_message,
 )
@@ -115,6 +117,9 @@ def admitted(
                 raise Refusal(f"{sender} does not take part in that change")
         case Pin():
             _check_pin(sender, body, catalog)
+        case Sync():
+            if sender.role != "storage":
+                raise Refusal(f"{sender} cannot synchronize logs: it is not a storage process")
         case Denied(reason):
             raise Refusal(reason)
         case _:

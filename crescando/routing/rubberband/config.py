@@ -45,6 +45,7 @@ from crescando.routing.rubberband.messages import (
     Reconfigure,
     SealLoad,
     Suspect,
+    Sync,
     Trust,
     decode_message,
 )
@@ -407,7 +408,7 @@ class Rubberband:
         membership, changes, layout = self.membership, self.changes, self.layout
         at = MessageId(message.sender, message.number)
         match body:
-            case None | Pin() | Denied():
+            case None | Pin() | Sync() | Denied():
                 return self, frozenset()
             case Join(process):
                 membership = membership.joined(process)

@@ -236,6 +236,10 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
     lease_s: float
 
 
+class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):
+    """Changes nothing; once it is stable, every storage process has confirmed all earlier messages."""
+
+
 class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     """In the place of a message whose sender may not order it; refused, with the reason, by every router."""
 
@@ -255,7 +259,9 @@ LoadMessage = (
     | AbortLoad
     | ExpireLoad
 )
-ConfigMessage = Join | Leave | Suspect | Trust | CatalogMessage | KeyspaceMessage | LoadMessage | Pin | Denied
+ConfigMessage = (
+    Join | Leave | Suspect | Trust | CatalogMessage | KeyspaceMessage | LoadMessage | Pin | Sync | Denied
+)
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER: msgspec.msgpack.Decoder[ConfigMessage] = msgspec.msgpack.Decoder(ConfigMessage)

@@ -130,6 +130,9 @@ class RecordedMulticast:
     def hold_confirms(self, hold: bool) -> None:
         self.inner.hold_confirms(hold)
 
+    def limit_confirms(self, position: int) -> None:
+        self.inner.limit_confirms(position)
+
     def take_events(self) -> list[MulticastEvent]:
         events = self.inner.take_events()
         for event in events:

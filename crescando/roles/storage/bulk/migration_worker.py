@@ -296,6 +296,11 @@ class Areas:
     def __len__(self) -> int:
         return len(self._areas) + len(self._images)
 
+    @property
+    def held(self) -> Scope:
+        """The key ranges in the main engine."""
+        return self._held
+
     # In the order.
 
     def carry_out(self, step: Barrier, engine: Engine) -> None:

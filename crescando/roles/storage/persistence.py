@@ -1,0 +1,162 @@
+"""When a durable storage process may confirm, report and trim. The journal performs the I/O.
+
+Invariants:
+
+- A delivery is confirmed only after it is logged, so a stable write is on every live replica's disk.
+- A received range is reported ready only after a checkpoint contains it; then its sender deletes it.
+- A load is reported complete only after its chunks are logged.
+- The log before a checkpoint is kept until every other member has logged past it, because recovery
+  completes one process's log from the others.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+from crescando.engine.base import Engine, Results
+from crescando.engine.statement.load_steps import LoadWork
+from crescando.engine.statement.operations import Entry
+from crescando.routing.rubberband.messages import ConfigMessage, HaveLoad, Ready, Sync
+from crescando.types import NO_POSITION, Scope
+
+SYNC_ROUNDS = 2
+"""A round can become stable because a member failed; a second one makes that failure durable too."""
+
+
+@dataclass(frozen=True, slots=True)
+class Configured:
+    """Log all effects of a configuration message at once; queued before the steps that apply them."""
+
+    position: int
+    config: Any
+    loads: tuple[LoadWork, ...]
+
+
+@dataclass(frozen=True, slots=True)
+class Checkpoint:
+    """Begin a checkpoint."""
+
+
+@dataclass(frozen=True, slots=True)
+class Trim:
+    """Delete the log before the last checkpoint."""
+
+
+@dataclass(frozen=True, slots=True)
+class Deferred:
+    """Submit a message once everything queued before it is logged."""
+
+    message: ConfigMessage
+
+
+JournalStep = Configured | Checkpoint | Trim | Deferred
+
+
+@dataclass(frozen=True, slots=True)
+class JournalStatus:
+    """Whether a checkpoint is being written, whether one is due, and whether the log has grown since."""
+
+    is_writing: bool = False
+    is_due: bool = False
+    is_dirty: bool = False
+
+
+class Journal(Protocol):
+    """The disk of one storage process. Only the scan thread calls it; any error stops the process."""
+
+    def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
+        """Perform a step between two operations; `held` are the ranges in the engine."""
+        ...
+
+    def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
+        """Add the writes among executed operations to the current group commit."""
+        ...
+
+    def commit(self, took_s: float) -> JournalStatus:
+        """End a cycle: log its writes and continue the checkpoint in progress."""
+        ...
+
+
+class Persistence:
+    """The durability state of one storage process.
+
+    Parameters
+    ----------
+    put : callable
+        Queues a step after everything delivered.
+    submit : callable
+        Submits a configuration message and returns its number.
+
+    Attributes
+    ----------
+    logged : int
+        The position up to which deliveries may be confirmed.
+    """
+
+    def __init__(self, put: Callable[[JournalStep], None], submit: Callable[[ConfigMessage], int]) -> None:
+        self.logged: int = NO_POSITION
+        self.status = JournalStatus()
+        self._put = put
+        self._submit = submit
+        self._phase = "idle"
+        """A checkpoint passes through ``queued``, ``writing``, ``syncing`` and ``trimming``."""
+        self._steps: list[JournalStep] = []
+        self._covered: int = NO_POSITION
+        self._is_requested = False
+        self._after_next: list[Ready] = []
+        self._after_this: list[Ready] = []
+        self._rounds = self._round_number = 0
+
+    def request_checkpoint(self) -> None:
+        """Take a checkpoint if anything was logged since the last one began."""
+        self._is_requested = self.status.is_dirty
+
+    def is_done(self, *, trimmed: bool) -> bool:
+        """Whether every requested checkpoint is written and, with `trimmed`, the log before it deleted."""
+        return not self._is_requested and (
+            self._phase == "idle" or (self._phase == "syncing" and not trimmed)
+        )
+
+    def submit(self, message: ConfigMessage) -> None:
+        """Submit a message of this process as soon as what it reports is durable."""
+        if isinstance(message, Ready):
+            self._after_next.append(message)
+        elif isinstance(message, HaveLoad):
+            self._put(Deferred(message))
+        else:
+            self._submit(message)
+
+    def on_cycle(self, steps: Sequence[object], covered: int) -> None:
+        """Note the start of a cycle that executes every write up to a position."""
+        self._steps = [step for step in steps if isinstance(step, JournalStep)]
+        self._covered = covered
+
+    def on_executed(self, status: JournalStatus) -> None:
+        """Note the end of that cycle."""
+        self.status, self.logged = status, max(self.logged, self._covered)
+        for step in self._steps:
+            if isinstance(step, Deferred):
+                self._submit(step.message)
+            elif isinstance(step, Checkpoint):
+                self._phase = "writing"
+            elif isinstance(step, Trim):
+                self._phase = "idle"
+        if self._phase == "writing" and not status.is_writing:
+            for message in self._after_this:
+                self._submit(message)
+            self._phase, self._rounds, self._round_number = "syncing", 0, 0
+
+    def advance(self, *, acknowledged: int, is_alone: bool) -> None:
+        """Start a checkpoint, a synchronization round or the trim, whichever is next."""
+        if self._phase == "syncing" and acknowledged >= self._round_number:
+            if is_alone or self._rounds == SYNC_ROUNDS:
+                self._phase = "trimming"
+                self._put(Trim())
+            else:
+                self._rounds, self._round_number = self._rounds + 1, self._submit(Sync())
+        if self._phase == "idle" and (self._is_requested or self._after_next or self.status.is_due):
+            self._phase, self._is_requested = "queued", False
+            self._after_this, self._after_next = self._after_next, []
+            self._put(Checkpoint())
