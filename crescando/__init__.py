@@ -36,6 +36,7 @@ from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition,
 if TYPE_CHECKING:
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
+    from crescando.durability.backup import backup, restore
 
 __version__ = "0.1.0"
 
@@ -64,6 +65,7 @@ __all__ = [
     "WriteHandle",
     "WriteResult",
     "agg",
+    "backup",
     "col",
     "connect",
     "connect_async",
@@ -73,6 +75,7 @@ __all__ = [
     "lit",
     "open",
     "param",
+    "restore",
     "schema_from",
     "tune_interpreter",
 ]
@@ -88,4 +91,8 @@ def __getattr__(name: str) -> Any:
         from crescando.cluster import remote
 
         return getattr(remote, name)
+    if name in ("backup", "restore"):
+        from crescando.durability import backup as backups
+
+        return getattr(backups, name)
     return old_names(__name__)(name)

@@ -416,6 +416,26 @@ class MoveDroppedError(OperationError):
         return f"the change was dropped, and the previous layout remains in effect: {self.reason}"
 
 
+class DiskError(OperationError):
+    """A data directory cannot be opened, read or written. A write in flight may have been stored.
+
+    Parameters
+    ----------
+    path : str
+        The file or directory.
+    problem : str
+        What is wrong and how to fix it.
+    """
+
+    def __init__(self, path: str, problem: str) -> None:
+        super().__init__(path, problem)
+        self.path = path
+        self.problem = problem
+
+    def __str__(self) -> str:
+        return f"{self.path}: {self.problem}"
+
+
 class ConfigError(CrescandoError):
     """A routing plug-in violated its contract."""
 

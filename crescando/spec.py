@@ -24,6 +24,7 @@ __all__ = [
     "BalancingPolicy",
     "ClientLimits",
     "ClusterSpec",
+    "Durability",
     "HealingPolicy",
     "PaxosTiming",
     "RouterLimits",
@@ -46,6 +47,32 @@ def _half_of_the_cores() -> int:
     affinity = getattr(os, "sched_getaffinity", None)
     n_cores = len(affinity(0)) if affinity is not None else os.cpu_count() or 1
     return max(1, min(n_cores // 2, SCAN_THREADS_MAX))
+
+
+@dataclass(frozen=True, slots=True)
+class Durability:
+    """How a store with a data directory logs and checkpoints.
+
+    Parameters
+    ----------
+    sync : str
+        ``fsync``: acknowledged writes survive a power failure. ``os``: they survive a crash of the process.
+    checkpoint_bytes : int
+        A checkpoint begins when the log exceeds both this size and that of the last checkpoint.
+    checkpoint_s : float
+        A checkpoint also begins when the logged writes took this long to execute, which bounds replay time.
+    """
+
+    sync: str = "fsync"
+    checkpoint_bytes: int = 64 << 20
+    checkpoint_s: float = 30.0
+
+    def __post_init__(self) -> None:
+        if self.sync not in ("fsync", "os"):
+            raise SpecError(f"sync must be 'fsync' or 'os', not {self.sync!r}")
+        for name in ("checkpoint_bytes", "checkpoint_s"):
+            if not getattr(self, name) > 0:
+                raise SpecError(f"Durability.{name} must be greater than 0, not {getattr(self, name)!r}")
 
 
 @dataclass(frozen=True, slots=True)
@@ -84,6 +111,8 @@ class ClusterSpec:
         Limits and timeouts of each client process.
     healing : HealingPolicy
         How the ring is repaired after a storage process fails.
+    durability : Durability
+        Logging and checkpoints; used only with a data directory.
     balancing : BalancingPolicy
         Whether and when the ring is rebalanced automatically.
 
@@ -107,6 +136,7 @@ class ClusterSpec:
     client: ClientLimits = field(default_factory=ClientLimits)
     healing: HealingPolicy = field(default_factory=HealingPolicy)
     balancing: BalancingPolicy = field(default_factory=BalancingPolicy)
+    durability: Durability = field(default_factory=Durability)
 
     def __post_init__(self) -> None:
         for name in ("routers", "storages", "supers", "replication", "scan_threads"):

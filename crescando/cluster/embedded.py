@@ -7,8 +7,10 @@ thread, and the storage processes take turns on the scan threads.
 from __future__ import annotations
 
 import logging
+import os
 import time
 from collections.abc import Callable
+from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -24,8 +26,10 @@ from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.backend import LoopBackend
+from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
-from crescando.errors import CrescandoError, SpecError
+from crescando.durability.directory import locked
+from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
 from crescando.nodes.serving import Server
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
@@ -54,20 +58,38 @@ class Cluster(Administration):
     """
 
     def __init__(
-        self, spec: ClusterSpec, *, seed: int | None = None, timeout_s: float = TIMEOUT_S_DEFAULT
+        self,
+        spec: ClusterSpec,
+        *,
+        seed: int | None = None,
+        timeout_s: float = TIMEOUT_S_DEFAULT,
+        path: str | os.PathLike[str] | None = None,
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.spec = spec
-        self._assembly = Assembly(spec)
+        self.path: Path | None = None
+        self._disk_error: DiskError | None = None
+        if spec.engine == "scan":
+            warm_kernels()
+        self._team = Team(spec.scan_threads)
+        make_engine = partial(ENGINES[spec.engine], self._team)
+        stored = None
+        with ExitStack() as stack:
+            if path is not None:
+                disk = stack.enter_context(locked(path))
+                self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
+            self._directory_lock = stack.pop_all()
+        self._assembly = Assembly(spec) if stored is None else stored.assembly
         self._loop = LoopThread("crescando")
         self._transport = JointTransport(InProcessHub(self._loop.agenda))
         self._server: Server | None = None
         self._scanner = ScanThreads(1)
-        self._team = Team(spec.scan_threads)
         self._processes = Processes(self._loop, self._transport, self._scanner)
         self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
-        make_engine = partial(ENGINES[spec.engine], self._team)
-        self._standbys = Standbys(self._processes, self._assembly, self._loop, self._routers, make_engine)
+        self._processes.on_disk_error = self._on_disk_error
+        self._standbys = Standbys(
+            self._processes, self._assembly, self._loop, self._routers, make_engine, stored
+        )
         self._backends: dict[ProcessId, LoopBackend] = {}
         self._n_clients = 0
         self._looked: dict[str, tuple[ProcessStatus, ...]] = {}
@@ -78,8 +100,6 @@ class Cluster(Administration):
 
     def _start(self) -> None:
         names = self._assembly.names
-        if self.spec.engine == "scan":
-            warm_kernels()
         for me in (*names.routers, *names.standby_routers):
             self._routers.start(me)
         for me in (*names.storages, *names.supers):
@@ -94,6 +114,8 @@ class Cluster(Administration):
             self._n_clients += 1
             return ProcessId("client", name, self._n_clients)
 
+        if self._disk_error is not None:
+            raise self._disk_error
         core = self._assembly.client(self._loop.call(make), self.routers())
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
         self._backends[core.me] = backend
@@ -255,6 +277,32 @@ class Cluster(Administration):
 
     # The end.
 
+    def checkpoint(self, timeout_s: float = 600.0) -> None:
+        """Write a checkpoint and trim the log now, while the store continues to serve.
+
+        Raises
+        ------
+        SpecError
+            If the store was opened without a path.
+        DiskError
+            If the checkpoint cannot be written.
+        DeadlineError
+            If it takes longer than `timeout_s`; it continues in the background.
+        """
+        if self.path is None:
+            raise SpecError("this store has no data directory; open it with crescando.open(path)")
+        is_done = self._disk_error is None and self._processes.checkpoint(timeout_s)
+        if self._disk_error is not None:
+            raise self._disk_error
+        if not is_done:
+            raise DeadlineError(f"the checkpoint of {self.path} did not finish within {timeout_s:g} s")
+
+    def _on_disk_error(self, error: DiskError) -> None:
+        # All storage processes share the disk, so none can take over.
+        self._disk_error = error
+        for backend in list(self._backends.values()):
+            backend.fail(error)
+
     def shutdown(self, timeout_s: float) -> None:
         """Stop all processes and threads."""
         if self.on_shutdown is not None:
@@ -263,6 +311,12 @@ class Cluster(Administration):
         self.leave(timeout_s)
         for backend in list(self._backends.values()):
             backend.abandon("the store was closed before the operation completed")
+
+        if self.path is not None:
+            try:
+                self.checkpoint(deadline_s - time.monotonic())
+            except CrescandoError as error:
+                logger.info("closing without a checkpoint; the next open replays the log: %s", error)
 
         def stop() -> None:
             if self._server is not None:
@@ -279,12 +333,13 @@ class Cluster(Administration):
         self._scanner.close(max(0.1, deadline_s - time.monotonic()))
         self._team.close(max(0.1, deadline_s - time.monotonic()))
         self._loop.stop(max(0.1, deadline_s - time.monotonic()))
+        self._directory_lock.close()
 
     def __repr__(self) -> str:
-        return f"<cluster: {describe(self.spec)}>"
+        return f"<cluster: {describe(self.spec, self.path)}>"
 
 
-def describe(spec: ClusterSpec) -> str:
+def describe(spec: ClusterSpec, path: Path | None = None) -> str:
     """Say what a cluster is made of, in one line."""
 
     counts = (
@@ -292,11 +347,14 @@ def describe(spec: ClusterSpec) -> str:
         (spec.storages, "storage process", "storage processes"),
     )
     parts = ", ".join(f"{n} {one if n == 1 else many}" for n, one, many in counts)
-    return f"{parts}, replication {spec.replication}; in memory, nothing kept"
+    kept = "in memory, nothing kept" if path is None else f"stored in {path}"
+    return f"{parts}, replication {spec.replication}; {kept}"
 
 
 def open(  # The verb that users know.
+    path: str | os.PathLike[str] | None = None,
     *,
+    sync: str | None = None,
     routers: int = 1,
     storages: int = 1,
     supers: int = 1,
@@ -309,6 +367,11 @@ def open(  # The verb that users know.
 
     Parameters
     ----------
+    path : str or path, optional
+        The data directory, created if it does not exist. Without it, or with ``":memory:"``, rows are
+        kept in memory only.
+    sync : {"fsync", "os"}, optional
+        Whether acknowledged writes survive a power failure (the default) or only a crash of the process.
     routers, storages, supers : int
         Number of processes of each role. All run in the calling process and end with it, so values
         above 1 are mainly useful for testing failures.
@@ -324,7 +387,7 @@ def open(  # The verb that users know.
     Returns
     -------
     Store
-        A context manager. Data is held in memory only. A store that is not closed runs until the
+        A context manager. A store that is not closed runs until the
         interpreter exits, because its tables may still be in use.
 
     Raises
@@ -336,13 +399,21 @@ def open(  # The verb that users know.
         spec = ClusterSpec(routers=routers, storages=storages, supers=supers, replication=replication)
     elif (routers, storages, supers, replication) != (1, 1, 1, 1):
         raise SpecError("specify either a spec or process counts, not both")
-    cluster = Cluster(spec, seed=seed, timeout_s=timeout_s)
+    if path == ":memory:":
+        path = None
+    if path is not None and (not isinstance(path, str | os.PathLike) or path == "" or "://" in str(path)):
+        raise SpecError(f"path must name a directory, not {path!r}; for a URL use crescando.connect()")
+    if sync is not None:
+        if path is None:
+            raise SpecError("sync requires a data directory; use crescando.open(path, sync=...)")
+        spec = replace(spec, durability=replace(spec.durability, sync=sync))
+    cluster = Cluster(spec, seed=seed, timeout_s=timeout_s, path=path)
     store = Store(
         cluster.default,
         connect=cluster.connect,
         cluster=cluster,
         shutdown=cluster.shutdown,
-        description=describe(spec),
+        description=describe(spec, cluster.path),
         serve=cluster.serve,
         timeout_s=timeout_s,
     )

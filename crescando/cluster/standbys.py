@@ -14,6 +14,7 @@ from collections.abc import Callable
 
 from crescando.cluster.router_group import RouterGroup
 from crescando.composition.assembly import Assembly
+from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
@@ -50,12 +51,14 @@ class Standbys:
         loop: LoopThread,
         routers: RouterGroup,
         make_engine: Callable[[], Engine],
+        stored: LocalStore | None = None,
     ) -> None:
         self._processes = processes
         self._assembly = assembly
         self._loop = loop
         self._routers = routers
         self._make_engine = make_engine
+        self._stored = stored
 
     def start(self, me: ProcessId) -> None:
         """Start a process: one of the first, or one that joins. Called in the loop's thread."""
@@ -63,7 +66,8 @@ class Standbys:
         core: Storage | Super[Rubberband]
         engine: Engine | None = None
         if me.role == "storage":
-            core, engine = self._assembly.storage(me, routers), self._make_engine()
+            engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(), None)
+            core = self._assembly.storage(me, routers, journal)
             # A ring member begins with its share, whoever joins with nothing.
             engine.set_arcs(self._assembly.config.owned_arcs(me))
         else:

@@ -485,6 +485,13 @@ class LoopBackend:
             self._loop.call(self._pump.stop)
         self._fail_all(DeadlineError(reason))
 
+    def fail(self, error: Exception) -> None:
+        """End the session because the store has failed; called in the loop's thread."""
+        with self._loop.lock:
+            self._closed = f"the store has stopped: {error}"
+        self._pump.stop()
+        self._fail_all(error)
+
     def _has_work(self) -> bool:
         return bool(self._operations or self._callbacks)
 

@@ -10,16 +10,17 @@ from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from time import perf_counter
+from time import perf_counter, sleep
 from typing import Any
 
 from crescando.composition.naming import Name, identify
 from crescando.engine.base import Engine
-from crescando.errors import CrescandoError
+from crescando.errors import CrescandoError, DiskError
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NOBODY_LEADS
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.persistence import Persistence
 from crescando.roles.supervisor.core import Super
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
@@ -69,6 +70,7 @@ class Processes:
         self._transport = transport
         self._scanner = scanner
         self._meter = meter
+        self.on_disk_error: Callable[[DiskError], object] | None = None
         self._known: dict[ProcessId, Hosted] = {}
 
     def __getitem__(self, process: ProcessId) -> Hosted:
@@ -172,6 +174,27 @@ class Processes:
         hosted = self._known[core.me] = Hosted(core, pump, engine)
         pump.start()
 
+    def checkpoint(self, timeout_s: float, *, trims: bool = True) -> bool:
+        """Checkpoint every durable storage process; False on timeout. Not for the loop's thread."""
+
+        def durable() -> Iterator[tuple[Persistence, Pump]]:
+            for hosted in self.values():
+                if hosted.pump and isinstance(hosted.core, Storage) and hosted.core.persistence:
+                    yield hosted.core.persistence, hosted.pump
+
+        def request() -> None:
+            for persistence, pump in durable():
+                persistence.request_checkpoint()
+                pump.need_turn()
+
+        deadline_s = perf_counter() + timeout_s
+        self._loop.call(request)
+        while not self._loop.call(lambda: all(each.is_done(trimmed=trims) for each, _ in durable())):
+            if perf_counter() > deadline_s:
+                return False
+            sleep(0.005)
+        return True
+
     def end(self, process: ProcessId, reason: str) -> None:
         """Let a process fail silently, with everything in its memory."""
         hosted = self._known[process]
@@ -187,6 +210,8 @@ class Processes:
                 pump.executed(result)
             else:
                 # Whatever is not a function of operation and row must not be answered.
+                if isinstance(error, DiskError) and pump.is_running and self.on_disk_error is not None:
+                    self.on_disk_error(error)
                 pump.fail(error)
 
         with suppress(CrescandoError):

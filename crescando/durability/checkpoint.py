@@ -1,0 +1,170 @@
+"""Checkpoints: Parquet files, and the manifest that makes them valid."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from typing import Any
+from zlib import crc32
+
+import msgspec
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.data.arrow import arrow_table, column_from_arrow
+from crescando.durability import format as stored
+from crescando.durability.convert import begin_of, event_of, schemas_of
+from crescando.durability.disk import Disk, Source, damaged
+from crescando.engine.base import Piece
+from crescando.engine.statement.load_steps import LoadRecords, OpenLoad
+from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.shape import Column
+from crescando.schema import ColumnDef, DataType
+from crescando.types import Scope
+
+MANIFEST = "manifest.json"
+
+FILE_BYTES = 8 << 20
+"""A file is built in memory and written between two scan cycles, so it ends at about this size."""
+
+
+class _Envelope(msgspec.Struct):
+    crc32: int
+    checkpoint: msgspec.Raw
+
+
+def checkpoint_path(folder: str, number: int) -> str:
+    """Return the directory of a checkpoint's files."""
+    return f"{folder}/checkpoint-{number:06}"
+
+
+def write_manifest(disk: Disk, folder: str, manifest: stored.Manifest) -> None:
+    """Make a checkpoint the current one."""
+    body = msgspec.json.encode(manifest)
+    disk.write(f"{folder}/{MANIFEST}", msgspec.json.encode(_Envelope(crc32(body), msgspec.Raw(body))))
+
+
+def read_manifest(source: Source, folder: str) -> stored.Manifest:
+    """Return the current checkpoint's manifest; raises `DiskError` if it is damaged."""
+    path = f"{folder}/{MANIFEST}"
+    try:
+        envelope = msgspec.json.decode(source.read(path), type=_Envelope)
+        if crc32(bytes(envelope.checkpoint)) != envelope.crc32:
+            raise damaged(source, path, "the manifest does not match its checksum")
+        return msgspec.json.decode(envelope.checkpoint, type=stored.Manifest)
+    except (msgspec.DecodeError, UnicodeError) as error:
+        raise damaged(source, path, f"the manifest is corrupt: {error}") from error
+
+
+class CheckpointWriter:
+    """Writes one checkpoint piece by piece; `manifest` describes it, without files and loads."""
+
+    def __init__(self, disk: Disk, folder: str, manifest: stored.Manifest) -> None:
+        self._disk = disk
+        self._folder = folder
+        self._manifest = manifest
+        self._schemas = schemas_of(manifest.state)
+        self._files: list[stored.File] = []
+        self._file: stored.File | None = None
+        self._sink: Any = None
+        self._writer: Any = None
+
+    def add(self, piece: Piece) -> None:
+        """Add one piece as a row group."""
+        if piece.records is not None:
+            loads = (stored.OpenLoad(event_of(x.begin), x.position, x.sealed_at) for x in piece.records.loads)
+            self._manifest = replace(self._manifest, loads=tuple(loads))
+            return
+        import pyarrow as pa
+        import pyarrow.parquet as pq
+
+        if self._file is not None and (self._file.table, self._file.load) != (piece.table, piece.load):
+            self._end_file()
+        schema, columns = self._schemas[piece.table], piece.columns
+        names = [] if piece.load else list(schema.column_names)
+        if piece.load:
+            columns += (Column(DataType.INT64, piece.position.view(np.int64)),)
+        while len(names) < len(columns):
+            name = f"_crescando_{len(names)}"
+            while name in names:
+                name += "_"
+            names.append(name)
+        rows = arrow_table(names, columns)
+        if self._file is None:
+            group = "staged" if piece.load else f"{schema.id}-{schema.name[:48]}"
+            types = tuple(column.type.value for column in columns)
+            self._file = stored.File(
+                f"{group}/{len(self._files):06}.parquet", piece.table, piece.load, types, 0, 0, 0
+            )
+            self._sink = pa.BufferOutputStream()
+            self._writer = pq.ParquetWriter(self._sink, rows.schema, use_dictionary=False)
+        self._writer.write_table(rows)
+        self._file = replace(self._file, rows=self._file.rows + len(rows))
+        if self._sink.tell() >= FILE_BYTES:
+            self._end_file()
+
+    def finish(self) -> stored.Manifest:
+        """Write the last file and the manifest."""
+        self._end_file()
+        manifest = replace(self._manifest, files=tuple(self._files))
+        write_manifest(self._disk, self._folder, manifest)
+        return manifest
+
+    def _end_file(self) -> None:
+        if self._file is not None:
+            self._writer.close()
+            data = memoryview(self._sink.getvalue())
+            self._disk.write(
+                f"{checkpoint_path(self._folder, self._manifest.number)}/{self._file.name}", data
+            )
+            self._files.append(replace(self._file, size=len(data), crc32=crc32(data)))
+            self._file = self._sink = self._writer = None
+
+
+def load_records(loads: tuple[stored.OpenLoad, ...]) -> Piece:
+    """Return the piece that replaces an engine's record of loads; committed jobs are in the configuration."""
+    records = LoadRecords(tuple(OpenLoad(begin_of(x.begin), x.position, x.sealed_at) for x in loads))
+    return Piece(0, 0, np.zeros(0, np.uint64), (), records=records)
+
+
+def read_pieces(source: Source, folder: str, manifest: stored.Manifest, scope: Scope) -> Iterator[Piece]:
+    """Yield a checkpoint's rows within a scope; raises `DiskError` if a file is missing or corrupt."""
+    schemas = schemas_of(manifest.state)
+    for file in manifest.files:
+        path = f"{checkpoint_path(folder, manifest.number)}/{file.name}"
+        data, schema = source.read(path), schemas[file.table]
+        if (len(data), crc32(data)) != (file.size, file.crc32):
+            raise damaged(source, path, f"bytes 0 to {file.size} do not match the checksum in the manifest")
+        for columns in _row_groups(data, file.types):
+            if file.load:
+                position = columns.pop().values.view(np.uint64)
+            else:
+                position = ring_positions(schema, columns[schema.column_names.index(schema.partition_key)])
+            inside = np.zeros(len(position), np.bool_)
+            for low, high in scope:
+                inside |= (position >= low) & (position <= high)
+            if not inside.all():
+                position, columns = position[inside], [column.keep(inside) for column in columns]
+            if len(position):
+                yield Piece(schema.id, schema.version, position, tuple(columns), file.load)
+
+
+def _row_groups(data: bytes, types: tuple[str, ...]) -> Iterator[list[Column]]:
+    import pyarrow as pa
+    import pyarrow.parquet as pq
+
+    reader = pq.ParquetFile(pa.BufferReader(data))
+    for index in range(reader.num_row_groups):
+        yield columns_of(reader.read_row_group(index, use_threads=False), types)
+
+
+def columns_of(rows: Any, types: tuple[str, ...]) -> list[Column]:
+    """Return an Arrow table as columns of the named types."""
+    import pyarrow as pa
+
+    wide = {"string": pa.large_string(), "bytes": pa.large_binary()}
+    return [
+        column_from_arrow(
+            array.cast(wide.get(kind, array.type)).combine_chunks(), ColumnDef(name, DataType(kind))
+        )
+        for array, name, kind in zip(rows.columns, rows.column_names, types, strict=True)
+    ]

@@ -1,0 +1,183 @@
+"""The log and the checkpoints of one storage process; runs in its scan thread.
+
+A cycle's writes are logged after they execute and before any result leaves the process. An operation
+that stops the engine is therefore never replayed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from msgspec.structs import replace
+
+from crescando.durability import format as stored
+from crescando.durability.checkpoint import MANIFEST, CheckpointWriter, checkpoint_path, write_manifest
+from crescando.durability.convert import directory_of, event_of, state_of, statement_of, values_of
+from crescando.durability.disk import Disk
+from crescando.durability.log import LogWriter, segment_path, segments
+from crescando.engine.base import Engine, Image, Results
+from crescando.engine.statement.load_steps import LoadStep, Stage
+from crescando.engine.statement.operations import Entry, singles
+from crescando.engine.statement.shape import Operation, Shape
+from crescando.roles.storage.bulk.migration_worker import writes_of
+from crescando.roles.storage.persistence import Checkpoint, Configured, JournalStatus, JournalStep, Trim
+from crescando.routing.rubberband.config import Rubberband
+from crescando.scopes import merged
+from crescando.spec import Durability
+from crescando.types import ProcessId, Scope
+
+
+class DiskJournal:
+    """Implements `roles.storage.persistence.Journal` in a directory of one generation."""
+
+    def __init__(self, disk: Disk, generation: str, me: ProcessId, settings: Durability) -> None:
+        self._disk = disk
+        self._generation = generation
+        self._folder = f"{generation}/{directory_of(me)}"
+        self._me = me
+        self._settings = settings
+        self._log = LogWriter(disk, self._folder)
+        self._manifest: stored.Manifest | None = None
+        self._state = stored.State()
+        self._keeps: Scope = ()
+        self._position = -1
+        self._record = stored.Record([], [])
+        self._shapes: dict[int, tuple[int, Shape]] = {}
+        self._logged_bytes = self._checkpoint_bytes = 0
+        self._replay_s = 0.0
+        self._writing: tuple[CheckpointWriter, Image] | None = None
+        self._next_piece = 0
+
+    def found(
+        self, config: Rubberband, position: int, engine: Engine, same: tuple[str, stored.Manifest] | None
+    ) -> None:
+        """Write the first checkpoint of a generation; `same` is a local checkpoint with the same rows."""
+        self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
+        if same is None:
+            self._begin_checkpoint(engine, self._keeps)
+            while self._writing is not None:
+                self._continue_checkpoint(1)
+            return
+        folder, old = same
+        source, target = checkpoint_path(folder, old.number), checkpoint_path(self._folder, 1)
+        for file in old.files:
+            self._disk.link(f"{source}/{file.name}", f"{target}/{file.name}")
+        manifest = replace(old, number=1, position=position, state=self._state)
+        write_manifest(self._disk, self._folder, manifest)
+        self._completed(manifest)
+
+    def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
+        if isinstance(step, Configured):
+            self._configured(step)
+        elif isinstance(step, Checkpoint):
+            self._flush()
+            self._log.roll()
+            self._begin_checkpoint(engine, held)
+        elif isinstance(step, Trim):
+            self._flush()
+            self._log.sync()
+            self._trim()
+
+    def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
+        # A failed operation changed nothing on any replica, and its parameters may be malformed.
+        failed = {(result.to, each.number) for result in results for each in result.failed}
+        logged = self._record.entries
+        for entry in writes_of(entries):
+            if not isinstance(entry, LoadStep):
+                logged += [
+                    self._write(x)
+                    for x in singles((entry,))
+                    if not failed or (x.sender, x.number) not in failed
+                ]
+            elif isinstance(work := entry.work, Stage) and (entry.sender, entry.number) not in failed:
+                rows = values_of(work.columns)
+                logged.append(
+                    stored.Chunk(entry.position, work.load, work.partition, work.attempt, work.chunk, rows)
+                )
+
+    def commit(self, took_s: float) -> JournalStatus:
+        n_bytes = self._flush()
+        if n_bytes:
+            self._replay_s += took_s
+        # At twice the log's pace a checkpoint finishes under any load.
+        self._continue_checkpoint(max(1, 2 * n_bytes))
+        is_long = self._logged_bytes > max(self._settings.checkpoint_bytes, self._checkpoint_bytes)
+        return JournalStatus(
+            is_writing=self._writing is not None,
+            is_due=is_long or self._replay_s > self._settings.checkpoint_s,
+            is_dirty=self._logged_bytes > 0,
+        )
+
+    def _write(self, operation: Operation) -> stored.Write:
+        shape = operation.shape
+        known = self._shapes.get(id(shape))
+        if known is None:
+            known = self._shapes[id(shape)] = len(self._record.statements), shape
+            self._record.statements.append(statement_of(shape))
+        if shape.columns:
+            return stored.Write(
+                operation.position, operation.step, known[0], (), values_of(operation.parameters)
+            )
+        return stored.Write(operation.position, operation.step, known[0], operation.parameters, ())
+
+    def _configured(self, step: Configured) -> None:
+        state, keeps = state_of(step.config), step.config.wanted(self._me)
+        if self._manifest is None:  # This process has just joined and holds nothing.
+            self._manifest = stored.Manifest(1, step.position, state, ())
+            write_manifest(self._disk, self._folder, self._manifest)
+        elif step.loads or (state, keeps) != (self._state, self._keeps):
+            self._record.entries.append(
+                stored.Change(step.position, state, keeps, tuple(map(event_of, step.loads)))
+            )
+        self._state, self._keeps, self._position = state, keeps, step.position
+
+    def _flush(self) -> int:
+        record = self._record
+        if not record.entries:
+            return 0
+        self._record, self._shapes = stored.Record([], []), {}
+        # A chunk whose bytes arrived late has an earlier position than its neighbours.
+        self._position = max(self._position, max(entry.position for entry in record.entries))
+        n_bytes = self._log.append(record, sync=self._settings.sync == "fsync")
+        self._logged_bytes += n_bytes
+        return n_bytes
+
+    def _begin_checkpoint(self, engine: Engine, held: Scope) -> None:
+        manifest = stored.Manifest(self._log.number, self._position, self._state, merged(held))
+        self._writing = CheckpointWriter(self._disk, self._folder, manifest), engine.image(held)
+        self._next_piece, self._logged_bytes, self._replay_s = 0, 0, 0.0
+
+    def _continue_checkpoint(self, n_bytes: int) -> None:
+        if self._writing is None:
+            return
+        writer, image = self._writing
+        while n_bytes > 0 and self._next_piece < image.n_pieces:
+            piece = image.piece(self._next_piece)
+            writer.add(piece)
+            self._next_piece += 1
+            n_bytes -= piece.n_bytes
+        if n_bytes > 0:
+            image.close()
+            self._writing = None
+            self._completed(writer.finish())
+
+    def _completed(self, manifest: stored.Manifest) -> None:
+        if self._manifest is not None:
+            self._disk.remove(checkpoint_path(self._folder, self._manifest.number))
+        self._manifest, self._checkpoint_bytes = manifest, sum(file.size for file in manifest.files)
+
+    def _trim(self) -> None:
+        assert self._manifest is not None
+        for number in segments(self._disk, self._folder):
+            if number < self._manifest.number:
+                self._disk.remove(segment_path(self._folder, number))
+        node = directory_of(self._me).rpartition(".")[0]
+        for name in self._disk.names(self._generation):
+            owner, _, incarnation = name.rpartition(".")
+            if (
+                owner == node
+                and int(incarnation) < self._me.incarnation
+                and name not in self._manifest.state.members
+            ):
+                self._disk.remove(f"{self._generation}/{name}/{MANIFEST}")
+                self._disk.remove(f"{self._generation}/{name}")

@@ -1,0 +1,130 @@
+"""The write-ahead log: checksummed frames in numbered segment files.
+
+Invariants:
+
+- An empty frame ends a segment. It is written after the next segment exists and before that is used,
+  so a missing or truncated segment is detected.
+- A header's checksum covers its offset, so row data that resembles a frame is not taken for one.
+- An invalid frame is a torn write only if nothing valid follows it.
+"""
+
+from __future__ import annotations
+
+import re
+import struct
+from collections.abc import Iterator
+from zlib import crc32
+
+import msgspec
+
+from crescando.durability.disk import Disk, Source, damaged
+from crescando.durability.format import Record
+
+SEGMENT_BYTES = 16 << 20
+"""A segment is read into memory whole, so it ends at about this size."""
+
+_MAGIC = b"CRLG"
+_HEADER = struct.Struct("<4sQII")
+"""Magic, payload length, payload checksum, header checksum."""
+
+_ENCODER = msgspec.msgpack.Encoder()
+_DECODER = msgspec.msgpack.Decoder(Record)
+
+
+def segment_path(folder: str, number: int) -> str:
+    """Return the path of a segment."""
+    return f"{folder}/log-{number:06}"
+
+
+def segments(source: Source, folder: str) -> list[int]:
+    """Return the numbers of a directory's segments, ascending."""
+    return sorted(int(name[4:]) for name in source.names(folder) if re.fullmatch(r"log-[0-9]+", name))
+
+
+def _header_checksum(offset: int, length: int, checksum: int) -> int:
+    return crc32(struct.pack("<QQI", offset, length, checksum))
+
+
+class LogWriter:
+    """Appends records to a new log."""
+
+    def __init__(self, disk: Disk, folder: str) -> None:
+        self.number = 1
+        self._disk = disk
+        self._folder = folder
+        self._size = 0
+        disk.write(segment_path(folder, 1), b"")
+
+    def append(self, record: Record, *, sync: bool) -> int:
+        """Append one record and return its size."""
+        frame = bytearray(_HEADER.size)
+        _ENCODER.encode_into(record, frame, _HEADER.size)
+        self._append(frame, sync=sync)
+        if self._size >= SEGMENT_BYTES:
+            self.roll()
+        return len(frame)
+
+    def sync(self) -> None:
+        """Make everything appended durable."""
+        self._disk.append(segment_path(self._folder, self.number), b"", sync=True)
+
+    def roll(self) -> None:
+        """Continue in a new segment."""
+        self.sync()
+        self._disk.write(segment_path(self._folder, self.number + 1), b"")
+        self._append(bytearray(_HEADER.size), sync=True)
+        self.number, self._size = self.number + 1, 0
+
+    def _append(self, frame: bytearray, *, sync: bool) -> None:
+        length, checksum = len(frame) - _HEADER.size, crc32(memoryview(frame)[_HEADER.size :])
+        _HEADER.pack_into(frame, 0, _MAGIC, length, checksum, _header_checksum(self._size, length, checksum))
+        self._disk.append(segment_path(self._folder, self.number), frame, sync=sync)
+        self._size += len(frame)
+
+
+class LogReader:
+    """Iterates over the records from one segment on; afterwards `torn` describes a torn tail, if any.
+
+    Raises
+    ------
+    DiskError
+        If a segment is missing or corrupt.
+    """
+
+    def __init__(self, source: Source, folder: str, first: int) -> None:
+        self.torn = ""
+        self._source = source
+        self._folder = folder
+        self._first = first
+
+    def __iter__(self) -> Iterator[Record]:
+        source, number = self._source, self._first
+        present = segments(source, self._folder)
+        while True:
+            path = segment_path(self._folder, number)
+            if number not in present:
+                raise damaged(source, path, "this log segment is missing")
+            data, offset = source.read(path), 0
+            while payload := _payload(data, offset):
+                yield _DECODER.decode(payload)
+                offset += _HEADER.size + len(payload)
+            if payload is None:
+                break
+            number += 1
+        later = (source.read(segment_path(self._folder, each)) for each in present if each > number)
+        starts = (found.start() for found in re.compile(_MAGIC).finditer(data, offset + 1))
+        if any(later) or any(_payload(data, start) is not None for start in starts):
+            raise damaged(source, path, f"the log is corrupt at offset {offset}")
+        if offset < len(data):
+            self.torn = f"{source.describe(path)}: discarding an incomplete record at offset {offset}"
+
+
+def _payload(data: bytes, offset: int) -> memoryview | None:
+    start = offset + _HEADER.size
+    if start > len(data):
+        return None
+    magic, length, checksum, header_checksum = _HEADER.unpack_from(data, offset)
+    if magic != _MAGIC or header_checksum != _header_checksum(offset, length, checksum):
+        return None
+    payload = memoryview(data)[start : start + length]
+    return payload if len(payload) == length and crc32(payload) == checksum else None

@@ -1,0 +1,214 @@
+"""Rebuild any key range from the directories that one generation's storage processes left.
+
+An operation is recovered if any process logged it. A range is restored from one replica's checkpoint and
+log, followed by the later operations in the other logs. A write that spans ranges is thus applied to
+all of them or none, even if the crash came before every owner had logged it. Recovery only reads.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from itertools import chain
+
+from crescando.durability import format as stored
+from crescando.durability.checkpoint import MANIFEST, load_records, read_manifest, read_pieces
+from crescando.durability.convert import Replayed, directory_of, replayed, schemas_of, scope_of, step_of
+from crescando.durability.disk import DRAFT, Source, damaged
+from crescando.durability.log import LogReader, segment_path, segments
+from crescando.engine.base import Engine
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.shape import Operation
+from crescando.roles.storage.bulk.migration_worker import TableChange
+from crescando.scopes import common, merged, subtract
+from crescando.types import FULL_RING, ProcessId, Scope
+
+BATCH_ROWS = 4096
+"""Operations or inserted rows that share one scan during replay."""
+
+_log = logging.getLogger(__name__)
+
+
+def generation_path(generation: int) -> str:
+    """Return the directory of a generation."""
+    return f"generation-{generation:06}"
+
+
+@dataclass(slots=True)
+class Replica:
+    """One storage process's directory; `position`, `state` and `scope` are as of the end of its log."""
+
+    source: Source
+    folder: str
+    manifest: stored.Manifest
+    position: int
+    state: stored.State
+    scope: Scope
+    has_log: bool = False
+
+    @classmethod
+    def read(cls, source: Source, folder: str) -> Replica:
+        """Read a directory's manifest and verify its log."""
+        manifest = read_manifest(source, folder)
+        replica = cls(source, folder, manifest, manifest.position, manifest.state, scope_of(manifest.ranges))
+        log = LogReader(source, folder, manifest.number)
+        for record in log:
+            replica.has_log = True
+            for entry in record.entries:
+                replica.position = max(replica.position, entry.position)
+                if isinstance(entry, stored.Change):
+                    replica.state = entry.state
+                    replica.scope = merged(common(replica.scope, scope_of(entry.keeps)))
+        if log.torn:
+            _log.warning("%s", log.torn)
+        return replica
+
+    @property
+    def name(self) -> str:
+        """The directory's name."""
+        return self.folder.rpartition("/")[2]
+
+    def since_checkpoint(self) -> Iterator[Replayed]:
+        """Yield the entries that the checkpoint does not contain."""
+        for record in LogReader(self.source, self.folder, self.manifest.number):
+            yield from replayed(record)
+
+    def after(self, position: int) -> Iterator[Replayed]:
+        """Yield the retained entries above a position."""
+        first, present = self.manifest.number, segments(self.source, self.folder)
+        while first - 1 in present and position < self.manifest.position:
+            first -= 1
+        for record in LogReader(self.source, self.folder, first):
+            yield from replayed(record, position)
+
+
+class Recovery:
+    """The content of one generation, across one or more data directories; generation 0 is empty.
+
+    Attributes
+    ----------
+    position : int
+        The highest recovered log position.
+    state : State
+        The configuration at that position.
+
+    Raises
+    ------
+    DiskError
+        If a file is damaged, or no up-to-date replica holds some key range.
+    """
+
+    def __init__(self, sources: Sequence[Source], generation: int) -> None:
+        root = generation_path(generation)
+        folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
+        self._replicas = [Replica.read(*each) for each in folders if _has_data(*each)]
+        latest = max(self._replicas, key=lambda replica: replica.position, default=None)
+        self.position = -1 if latest is None else latest.position
+        self.state = stored.State() if latest is None else latest.state
+        self._current = [replica for replica in self._replicas if replica.name in self.state.members]
+        held = merged(each for replica in self._current for each in replica.scope)
+        if generation and subtract([FULL_RING], held):
+            names = self.state.members or [folder.rpartition("/")[2] for _, folder in folders] or ["*"]
+            absent = [f"{name}/{MANIFEST}" for name in names if all(name != x.name for x in self._current)]
+            raise damaged(sources[0], root, f"some rows have no replica left (missing: {', '.join(absent)})")
+
+    def restore(
+        self, me: ProcessId, arcs: Scope, engine: Engine, scratch: Callable[[], Engine]
+    ) -> Replica | None:
+        """Fill an empty engine; return the replica whose checkpoint holds exactly these rows, if any."""
+        node = directory_of(me).rpartition(".")[0]
+        lacking, same, is_first = list(arcs), None, True
+        for replica in sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node):
+            part = tuple(common(lacking, replica.scope))
+            if not part:
+                continue
+            lacking = subtract(lacking, part)
+            tail = self._tail(replica)
+            target = engine if is_first else scratch()
+            _rebuild(target, replica, part, tail)
+            if is_first:
+                engine.set_arcs(arcs)
+                is_unchanged = not (tail or replica.has_log or replica.manifest.loads)
+                same = replica if is_unchanged and merged(arcs) == replica.scope else None
+            else:
+                image = target.image(part)
+                for index in range(image.n_pieces):
+                    engine.take_in(image.piece(index))
+                image.close()
+            is_first = False
+        if is_first:
+            engine.set_arcs(arcs)
+        return same
+
+    def _tail(self, replica: Replica) -> list[Replayed]:
+        """Return what other processes logged after the end of a replica's log."""
+        entries = {
+            (entry.position, entry.step if isinstance(entry, Operation) else -1): entry
+            for other in self._replicas
+            if other.position > replica.position
+            for entry in other.after(replica.position)
+        }
+        return [entries[key] for key in sorted(entries)]
+
+
+def _has_data(source: Source, folder: str) -> bool:
+    """Return False for a process that never joined, and for a directory that its successor was deleting."""
+    names = {name for name in source.names(folder) if not name.endswith(DRAFT)}
+    if MANIFEST in names or not names:
+        return bool(names)
+    root, _, own = folder.rpartition("/")
+    node, _, incarnation = own.rpartition(".")
+    for name in source.names(root):
+        other, _, later = name.rpartition(".")
+        if other == node and int(later) > int(incarnation) and MANIFEST in source.names(f"{root}/{name}"):
+            return False
+    return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
+
+
+def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: list[Replayed]) -> None:
+    manifest = replica.manifest
+    engine.set_arcs(scope)
+    tables = schemas_of(manifest.state)
+    for schema in tables.values():
+        engine.create_table(schema)
+    engine.take_in(load_records(manifest.loads))
+    for piece in read_pieces(replica.source, replica.folder, manifest, scope):
+        engine.take_in(piece)
+    loads = {load.begin.load for load in manifest.loads}
+    for step in _batched(chain(replica.since_checkpoint(), tail)):
+        if isinstance(step, stored.Change):
+            engine.execute([step_of(event, step.position) for event in step.loads])
+            loads.update(event.load for event in step.loads)
+            before, tables = tables, schemas_of(step.state)
+            for table in sorted(before.keys() | tables.keys()):
+                if before.get(table) != tables.get(table):
+                    TableChange(before.get(table), tables.get(table)).carry_out(engine)
+            continue
+        for failed in (each for result in engine.execute(step) for each in result.failed if each.number > 0):
+            raise damaged(
+                replica.source,
+                replica.folder,
+                f"the write at position {failed.position} cannot be replayed: {failed.text}",
+            )
+    # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
+    engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
+    engine.take_in(load_records(()))
+
+
+def _batched(entries: Iterable[Replayed]) -> Iterator[list[Operation | LoadStep] | stored.Change]:
+    batch: list[Operation | LoadStep] = []
+    n_rows = 0
+    for entry in entries:
+        is_write = isinstance(entry, Operation)
+        # The writes of a transaction share a position and must share a batch.
+        if batch and (not is_write or (n_rows >= BATCH_ROWS and entry.position != batch[-1].position)):
+            yield batch
+            batch, n_rows = [], 0
+        if isinstance(entry, Operation):
+            batch.append(entry)
+            n_rows += len(entry.parameters[0]) if entry.shape.columns else 1
+        else:
+            yield entry if isinstance(entry, stored.Change) else [entry]
+    if batch:
+        yield batch
