@@ -41,10 +41,11 @@ _PARTS = {
     "healing": "healing",
     "balancing": "balancing",
     "client": "client",
+    "durability": "durability",
 }
 """Tables of the file, and the part of the specification that each sets."""
 
-_POLICIES = ("healing", "balancing")
+_POLICIES = ("healing", "balancing", "durability")
 
 _CLUSTER = {
     "name": str,
@@ -54,6 +55,7 @@ _CLUSTER = {
     "restart": bool,
     "listen": str,
     "meter": bool,
+    "data_dir": str,
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
@@ -104,6 +106,8 @@ class ClusterFile:
         Address to bind to, such as ``0.0.0.0`` in a container. If empty, the advertised address.
     meter : bool
         Whether nodes measure CPU time per layer, at an overhead of one to two percent.
+    data_dir : Path or None
+        Each storage node keeps its log and checkpoints in a subdirectory with its name.
     network : SocketLimits
         Transport limits of each node.
     """
@@ -117,6 +121,7 @@ class ClusterFile:
     listen: str = ""
     meter: bool = False
     network: SocketLimits = field(default_factory=SocketLimits)
+    data_dir: Path | None = None
 
     def seat(self, node: str) -> Seat:
         """Return the entry of the named node.
@@ -188,6 +193,8 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         raise SpecError(
             f"cluster.name must consist of letters, digits, dots, hyphens and underscores, not {name!r}"
         )
+    if not cluster.get("data_dir") and ("data_dir" in cluster or tables.get("durability")):
+        raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
     return ClusterFile(
         path=path,
         name=name,
@@ -197,6 +204,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),
         meter=cluster.get("meter", False),
+        data_dir=Path(cluster["data_dir"]) if "data_dir" in cluster else None,
         network=_network(tables.get("network", {})),
     )
 

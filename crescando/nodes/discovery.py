@@ -75,17 +75,18 @@ class Asking:
 
     async def ask(self, node: ProcessId, timeout_s: float = ANSWER_S) -> Described | None:
         """Ask a node how it stands; None if it does not answer."""
-        told = await self._ask(node, Describe(), timeout_s)
+        told = await self.request(node, Describe(), timeout_s)
         return told if isinstance(told, Described) else None
 
     async def change_routers(
         self, node: ProcessId, wish: ChangeRouters, timeout_s: float = ANSWER_S
     ) -> str | None:
         """Ask a node to propose a change of the routers; gives why it cannot be, None without an answer."""
-        told = await self._ask(node, wish, timeout_s)
+        told = await self.request(node, wish, timeout_s)
         return told.fault if isinstance(told, RoutersChanged) else None
 
-    async def _ask(self, node: ProcessId, question: Question, timeout_s: float) -> Reply | None:
+    async def request(self, node: ProcessId, question: Question, timeout_s: float = ANSWER_S) -> Reply | None:
+        """Send a request to a node; None if it does not reply."""
         told: asyncio.Future[Reply | None] = self._loop.loop.create_future()
 
         def tell(reply: Reply | None) -> None:

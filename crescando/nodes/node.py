@@ -21,11 +21,13 @@ from typing import Any
 
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
+from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.address_book import AddressBook, places_of
 from crescando.nodes.clusterfile import ClusterFile, Seat, read_cluster_file
 from crescando.nodes.discovery import Asking
 from crescando.nodes.inspection import describe_processes
+from crescando.nodes.startup import DurableStartup, Start
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
 from crescando.protocol.discovery import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
@@ -104,9 +106,13 @@ class Node:
         self._assembly = Assembly(file.spec)
         self._scanner: ScanThreads | None = None
         self._team: Team | None = None
+        self._startup = DurableStartup(file, seat, self._restart) if file.data_dir else None
+        self._restart_reason = ""
         self._loop = LoopThread(f"crescando-{seat.node}", new_event_loop())
         self._transport = self._loop.call(lambda: self._make_transport(credentials))
         describer = Describer(node_of(seat.node), self.describe, self._change_routers)
+        if self._startup is not None:
+            describer.on_startup = self._startup.answer
         self._asking = Asking(describer, self._transport, self._loop)
         self._processes: Processes | None = None
         self._beginning: Future[None] = Future()
@@ -150,16 +156,30 @@ class Node:
     async def _begin(self) -> None:
         """Start the process when it may."""
         self._begins = asyncio.current_task()
+        start = Start(self.me, self._assembly)
+        if self.me.role == "storage" and self.file.spec.engine == "scan":
+            warm_kernels(compiles=self._compiles)
+        if self._startup is not None:
+            start = await self._startup.run(self._asking, self._make_engine)
+            self.me, self._assembly = start.me, start.assembly
         is_first = self.me.incarnation == 1
         routers = self._assembly.names.routers if is_first else await self._present_routers()
-        if is_first and self.me.role == "router":
+        if is_first and self.me.role == "router" and self._startup is None:
             await self._routers_are_there()
         elif is_first and self.me.role == "super":
             await self._everybody_has_been_there()
-        self._host(routers, is_first=is_first)
+        self._host(routers, start)
 
-    def _host(self, routers: tuple[ProcessId, ...], *, is_first: bool) -> None:
-        assembly, spec = self._assembly, self.file.spec
+    def _make_engine(self) -> Engine:
+        self._team = self._team or Team(self.file.spec.scan_threads)
+        return ENGINES[self.file.spec.engine](self._team)
+
+    def _restart(self, reason: str) -> None:
+        self._restart_reason = reason
+        self.ended.set()
+
+    def _host(self, routers: tuple[ProcessId, ...], start: Start) -> None:
+        assembly = self._assembly
         core: ProcessCore
         engine = None
         if self.me.role == "router":
@@ -167,12 +187,9 @@ class Node:
         elif self.me.role == "super":
             core = assembly.super_(self.me, routers)
         else:
-            if spec.engine == "scan":
-                warm_kernels(compiles=self._compiles)
-            self._team = Team(spec.scan_threads)
-            engine = ENGINES[spec.engine](self._team)
+            engine = start.engine or self._make_engine()
             engine.set_arcs(assembly.config.owned_arcs(self.me))
-            core = assembly.storage(self.me, routers)
+            core = assembly.storage(self.me, routers, start.journal)
         self._scanner = ScanThreads(1)
         meter = Meter() if self.file.meter else None
         self._processes = Processes(self._loop, self._transport, self._scanner, meter)
@@ -205,12 +222,14 @@ class Node:
             if self._beginning.done()
             else "still waiting for other nodes"
         )
+        if self._startup is not None and not self._beginning.done():
+            why = self._startup.activity
         raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
 
     @property
     def reason(self) -> str:
         """Why the process has stopped; empty while it runs or has not begun."""
-        return self._processes[self.me].reason if self._processes is not None else ""
+        return self._restart_reason or (self._processes[self.me].reason if self._processes else "")
 
     def stop(self, timeout_s: float = 5.0) -> None:
         """End the process, the port and every thread."""
@@ -226,12 +245,17 @@ class Node:
             self._asking.stop()
             self._transport.close()
 
+        if self._startup is not None and self._processes is not None:
+            # The other nodes may be stopping too, and trimming needs them.
+            self._processes.checkpoint(timeout_s, trims=False)
         self._run(end()).result(timeout_s)
         if self._scanner is not None:
             self._scanner.close(timeout_s)
         if self._team is not None:
             self._team.close(timeout_s)
         self._loop.stop(timeout_s)
+        if self._startup is not None:
+            self._startup.close()
 
     # What others are asked.
 

@@ -41,7 +41,17 @@ from crescando.consensus.multipaxos.messages import (
 )
 from crescando.engine.base import Results
 from crescando.errors import RemoteProtocolError
-from crescando.protocol.discovery import NODE, ChangeRouters, Describe, Described, RoutersChanged
+from crescando.protocol.discovery import (
+    NODE,
+    AskStartup,
+    ChangeRouters,
+    Describe,
+    Described,
+    FileContent,
+    ReadFile,
+    RoutersChanged,
+    Startup,
+)
 from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
 from crescando.protocol.messages import (
     Answered,
@@ -273,7 +283,7 @@ PERMITS: Mapping[tuple[str, str], tuple[type, ...]] = {
     (SUPER, SUPER): (Ping, Pong),
     (CLIENT, NODE): (ChangeRouters, Describe),
     (NODE, CLIENT): (Described, RoutersChanged),
-    (NODE, NODE): (Describe, Described),
+    (NODE, NODE): (AskStartup, Describe, Described, FileContent, ReadFile, Startup),
 }
 """What may travel, by sender's and receiver's role; pairs that are not here have no session."""
 

@@ -39,7 +39,16 @@ from crescando.engine.base import Results
 from crescando.engine.columns.string_heap import Texts
 from crescando.errors import RemoteProtocolError
 from crescando.protocol.authorization import PERMITS, SENDERS, without_right
-from crescando.protocol.discovery import ChangeRouters, Describe, Described, RoutersChanged
+from crescando.protocol.discovery import (
+    AskStartup,
+    ChangeRouters,
+    Describe,
+    Described,
+    FileContent,
+    ReadFile,
+    RoutersChanged,
+    Startup,
+)
 from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
 from crescando.protocol.messages import (
     Answered,
@@ -168,6 +177,10 @@ WireMessage = (
     | ChangeRouters
     | Describe
     | Described
+    | AskStartup
+    | Startup
+    | ReadFile
+    | FileContent
     | RoutersChanged
     | AskCopies
     | CopiesTold

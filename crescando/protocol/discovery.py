@@ -15,7 +15,7 @@ from typing import Any
 import msgspec
 
 from crescando.process import Output
-from crescando.types import ProcessId
+from crescando.types import Number, ProcessId
 
 NODE = "node"
 """The role of those who answer."""
@@ -106,8 +106,42 @@ class RoutersChanged(msgspec.Struct, frozen=True, array_like=True, tag="routers-
     fault: str
 
 
-Question = Describe | ChangeRouters
-Reply = Described | RoutersChanged
+class AskStartup(msgspec.Struct, frozen=True, array_like=True, tag="ask-startup"):
+    """Request a node's `Startup`. A non-empty `restart` is the reason why a running node must stop."""
+
+    restart: str = ""
+
+
+class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
+    """How far a node with a data directory has started; see `crescando.nodes.startup`."""
+
+    token: str
+    phase: int
+    view: str = ""
+    store: str = ""
+    generation: int = 0
+    genesis: bytes = b""
+
+
+class ReadFile(msgspec.Struct, frozen=True, array_like=True, tag="read-file"):
+    """Request a chunk of a file during recovery, or a directory listing if `offset` is negative."""
+
+    view: str
+    path: str
+    offset: Number
+
+
+class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-content"):
+    """The reply to `ReadFile`."""
+
+    data: bytes = b""
+    names: tuple[str, ...] = ()
+    problem: str = ""
+    is_refused: bool = False
+
+
+Question = Describe | ChangeRouters | AskStartup | ReadFile
+Reply = Described | RoutersChanged | Startup | FileContent
 
 Told = Callable[[Any], None]
 """Called with what a node replied, or None if it cannot be asked now."""
@@ -194,6 +228,7 @@ class Describer(Asker):
         super().__init__(me)
         self._describe = describe
         self._change = change
+        self.on_startup: Callable[[ProcessId, AskStartup | ReadFile], Reply] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Answer, or pass an answer on."""
@@ -203,5 +238,8 @@ class Describer(Asker):
             case ChangeRouters():
                 fault = message.denial or self._change(message)
                 self._out.send.append((peer, RoutersChanged(fault)))
+            case AskStartup() | ReadFile():
+                reply = self.on_startup(peer, message) if self.on_startup else FileContent(is_refused=True)
+                self._out.send.append((peer, reply))
             case _:
                 super().on_message(peer, message, now_s)

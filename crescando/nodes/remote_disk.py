@@ -1,0 +1,60 @@
+"""Read another storage node's data directory over TLS while the cluster recovers."""
+
+from __future__ import annotations
+
+import asyncio
+from contextlib import suppress
+
+from crescando.durability.disk import Disk, LocalDisk
+from crescando.errors import DiskError
+from crescando.nodes.discovery import ANSWER_S, Asking
+from crescando.protocol.discovery import FileContent, ReadFile, node_of
+
+CHUNK_BYTES = 512 << 10
+
+
+class PeerLostError(Exception):
+    """A node left the recovery in progress."""
+
+
+def serve_file(disk: Disk, request: ReadFile) -> FileContent:
+    """Answer a request for a directory listing or a chunk of a file within a generation."""
+    assert isinstance(disk, LocalDisk)
+    if not request.path.startswith("generation-") or ".." in request.path.split("/") or "\0" in request.path:
+        return FileContent(is_refused=True)
+    try:
+        if request.offset < 0:
+            return FileContent(names=tuple(disk.names(request.path)))
+        return FileContent(data=disk.read(request.path, request.offset, CHUNK_BYTES))
+    except DiskError as error:
+        return FileContent(problem=error.problem)
+
+
+class RemoteSource:
+    """Implements `durability.disk.Source`; its methods block, so call them outside the event loop."""
+
+    def __init__(self, asking: Asking, loop: asyncio.AbstractEventLoop, node: str, view: str) -> None:
+        self._asking, self._loop, self._node, self._view = asking, loop, node, view
+
+    def describe(self, path: str) -> str:
+        return f"{path} on {self._node}"
+
+    def names(self, path: str) -> list[str]:
+        return list(self._request(path, -1).names)
+
+    def read(self, path: str) -> bytes:
+        chunks = [self._request(path, 0).data]
+        while len(chunks[-1]) == CHUNK_BYTES:
+            chunks.append(self._request(path, len(chunks) * CHUNK_BYTES).data)
+        return b"".join(chunks)
+
+    def _request(self, path: str, offset: int) -> FileContent:
+        asked = self._asking.request(node_of(self._node), ReadFile(self._view, path, offset))
+        reply = None
+        with suppress(TimeoutError):
+            reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result(ANSWER_S + 1)
+        if not isinstance(reply, FileContent) or reply.is_refused:
+            raise PeerLostError
+        if reply.problem:
+            raise DiskError(self.describe(path), reply.problem)
+        return reply
