@@ -14,7 +14,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from crescando import __version__
-from crescando.cli import certs, clusters, elastic
+from crescando.cli import backups, certs, clusters, elastic
 from crescando.errors import CrescandoError
 
 QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000
@@ -83,6 +83,7 @@ def _parser() -> argparse.ArgumentParser:
     certs.add_to(commands)
     clusters.add_to(commands)
     elastic.add_to(commands)
+    backups.add_to(commands)
     return parser
 
 
