@@ -1,0 +1,225 @@
+"""A simulated cluster with disks, under loads, ring changes and faults.
+
+At random moments, also inside disk operations, the run saves what a power failure would leave. Each
+such image is recovered into a cluster of random size, with further failures during recovery. Its rows
+must equal the model after all acknowledged and all committed writes, plus a prefix of any commit that
+was in progress.
+"""
+
+from __future__ import annotations
+
+import random
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+from functools import partial
+from itertools import product
+
+from crescando.composition.durable import LocalStore
+from crescando.durability.directory import DataDirectory
+from crescando.engine.base import Engine, Results
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.operations import Entry, singles
+from crescando.errors import DiskError
+from crescando.protocol.requests import WriteOutcome
+from crescando.roles.storage.bulk.migration_worker import writes_of
+from crescando.roles.storage.persistence import Configured, Journal, JournalStatus, JournalStep
+from crescando.spec import ClusterSpec, Durability
+from crescando.testing.checks.checkers import Violations, interpret
+from crescando.testing.checks.held import answered
+from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
+from crescando.testing.checks.workload import Model, Row
+from crescando.testing.harness.disk import SimulatedDisk
+from crescando.testing.harness.node import Node
+from crescando.testing.harness.verdict import Verdict
+from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_faults, judge_elastic
+from crescando.testing.simulation.loading import LoadingCluster, check_loads
+from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
+from crescando.types import ProcessId, Scope
+
+SPAN_S = 2.5
+OUTAGES = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Outage:
+    """What a power failure left, and what had been promised by then."""
+
+    time_s: float
+    files: dict[str, bytes]
+    required: frozenset[int]
+    stable: frozenset[tuple[ProcessId, int]]
+    in_progress: tuple[tuple[int, ...], ...]
+
+
+class _Observed:
+    """A journal that notes the positions it is given, and when their commit returns."""
+
+    def __init__(self, inner: Journal, world: DurableCluster) -> None:
+        self.pending: list[int] = []
+        self._inner, self._world = inner, world
+
+    def take(self, step: JournalStep, engine: Engine, held: Scope) -> None:
+        if isinstance(step, Configured):
+            self.pending.append(step.position)
+        else:
+            self._world.count(type(step).__name__.lower())
+        self._inner.take(step, engine, held)
+
+    def record(self, entries: Sequence[Entry], results: Sequence[Results]) -> None:
+        plain = (entry for entry in writes_of(entries) if not isinstance(entry, LoadStep))
+        self.pending += (operation.position for operation in singles(plain))
+        self._inner.record(entries, results)
+
+    def commit(self, took_s: float) -> JournalStatus:
+        status = self._inner.commit(took_s)
+        self._world.committed.update(self.pending)
+        self.pending = []
+        return status
+
+
+class DurableCluster(LoadingCluster):
+    """A `LoadingCluster` in which every storage process has a disk."""
+
+    def __init__(self, seed: int, *, engine: Callable[[], Engine]) -> None:
+        self.disk_rng = rng = random.Random(f"{seed}/disks")
+        self.committed: set[int] = set()
+        self.outages: list[Outage] = []
+        self._settings = Durability(checkpoint_bytes=rng.choice((1, 3_000, 1 << 30)))
+        self._disks: list[SimulatedDisk] = []
+        self._journals: list[_Observed] = []
+        self._outage_in = self._failure_in = 0
+        super().__init__(seed, engine=engine)
+
+    def start(self, me: ProcessId) -> None:
+        if me.role != "storage":
+            super().start(me)
+            return
+        disk, config, engine = SimulatedDisk(), self.assembly.config, self.make_engine(me)
+        directory = DataDirectory(disk, self._settings)
+        directory.commit("simulated", 1)
+        journal = directory.journal(me)
+        engine.set_arcs(config.owned_arcs(me))
+        if config.is_member(me):
+            for schema in config.tables:
+                engine.create_table(schema)
+            journal.found(config, -1, engine, None)
+        disk.interrupt = partial(self._interrupt, me)
+        self._disks.append(disk)
+        self._journals.append(_Observed(journal, self))
+        self.add(self.assembly.storage(me, journal=self._journals[-1]), engine)
+
+    def after_stop(self, node: Node) -> None:
+        if node.stopped.startswith(DiskError.__name__):
+            node.stopped = ""  # An injected fault, like a crash.
+        super().after_stop(node)
+
+    def plan_outage(self) -> None:
+        """Save an outage now, or within one of the next disk operations."""
+        self._outage_in = self.disk_rng.choice((0, self.disk_rng.randint(1, 12)))
+        if not self._outage_in:
+            self.save_outage()
+
+    def plan_failure(self) -> None:
+        """Make one of the next disk operations fail."""
+        self._failure_in = self.disk_rng.randint(1, 12)
+
+    def _interrupt(self, me: ProcessId) -> None:
+        self._outage_in -= 1
+        self._failure_in -= 1
+        if self._outage_in == 0:
+            self.save_outage()
+        if self._failure_in == 0 and self.is_expendable(me):
+            self.count("disk_failures")
+            raise DiskError(str(me), "simulated failure")
+
+    def save_outage(self) -> None:
+        """Save what a power failure would leave now."""
+        files = {k: v for disk in self._disks for k, v in disk.after_power_failure(self.disk_rng).items()}
+        outcomes = (*self.outcomes.values(), *self.outcomes_of_loads.values())
+        required = self.committed | {each.position for each in outcomes if isinstance(each, WriteOutcome)}
+        stable = frozenset((me, self.clients[me].numbers.get(token, 0)) for me, token in self.stable)
+        pending = tuple(tuple(each.pending) for each in self._journals if each.pending)
+        self.outages.append(Outage(self.time.now_s(), files, frozenset(required), stable, pending))
+        self.count("outages")
+
+
+def run_durable_seed(seed: int, *, engine: Callable[[], Engine], to_rest: bool = False) -> Verdict:
+    """Run one seed. With `to_rest`, the cluster then heals and every other checker runs too."""
+    world = DurableCluster(seed, engine=engine)
+    faults = draw_elastic_faults(world.rng, span_s=SPAN_S, kinds=ELASTIC_KINDS)
+    for number in range(1, 4):
+        world.add_client(f"c{number}")
+    for fault in faults:
+        world.time.call_at(fault.when_s, partial(world.inject, fault))
+    load(world, 0.05, SPAN_S)
+    rng = world.disk_rng
+    for action, n in ((world.plan, 3), (world.administer, 2), (world.plan_failure, rng.randint(0, 1))):
+        for _ in range(n):
+            world.time.call_at(rng.uniform(0.2, 0.6 * SPAN_S), action)
+    for _ in range(OUTAGES):
+        world.time.call_at(rng.uniform(0.3, SPAN_S), world.plan_outage)
+    world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
+    found: Violations = []
+    if to_rest:
+        world.aims.clear()
+        world.heal()
+        run_to_rest(world)
+        found += judge_elastic(world, faults, ConfigJudge(), lambda config: config, (check_loads,)).violations
+    world.save_outage()
+    learned = {instance: batch for known in world.trace.learned.values() for instance, batch in known}
+    q = judge_order(sorted(learned.items()), world.assembly.config, ConfigJudge())
+    world.before_judging(q)
+    found += [
+        f"{me} failed: {node.stopped}"
+        for me, node in world.nodes.items()
+        if node.stopped and not node.stopped.startswith(("expelled", "removed"))
+    ]
+    for outage in world.outages:
+        try:
+            if _recovered(world, outage, engine) not in _allowed(world, outage, q):
+                found.append(f"durability: wrong rows after a power failure at {outage.time_s:.3f} s")
+        except DiskError as error:
+            found.append(f"durability: no recovery from a power failure at {outage.time_s:.3f} s: {error}")
+    return Verdict(seed, found, faults, dict(world.counted))
+
+
+def _allowed(world: DurableCluster, outage: Outage, q: Judgement) -> list[set[Row]]:
+    writes = [(x, step) for x in q.appended if (step := interpret(world.workload, x)) and not step.is_read]
+    prefixes = [[each[:n] for n in range(len(each) + 1)] for each in outage.in_progress]
+    allowed = []
+    for positions in {outage.required.union(*choice) for choice in product(*prefixes)}:
+        model = Model()
+        for each, step in writes:
+            if each.position in positions or (each.message.sender, each.message.number) in outage.stable:
+                model.write(step)
+        allowed.append({(key, *values) for key, values in model.rows.items()})
+    return allowed
+
+
+def _recovered(world: DurableCluster, outage: Outage, engine: Callable[[], Engine]) -> set[Row] | None:
+    """Return the recovered rows; None if some row does not have exactly one copy per replica."""
+    rng = world.disk_rng
+    files: dict[str, bytes] | None = outage.files
+    for may_fail in (rng.random() < 0.3, False):
+        if files is None:
+            break
+        images: list[dict[str, bytes]] = []
+        disk = SimulatedDisk()
+        disk.durable = dict(files)
+        if may_fail:
+            disk.interrupt = partial(_save, disk, rng, images)
+        storages = rng.choice((1, 1, 2))
+        spec = ClusterSpec(storages=storages, replication=rng.randint(1, storages))
+        store = LocalStore(disk, spec, engine, "")
+        files = rng.choice(images) if images else None
+    config = store.assembly.config
+    rows = [
+        row
+        for me in config.ring.processes
+        for row in answered(store.storage(me)[0], world.workload, config.owned_arcs(me))
+    ]
+    return set(rows) if len(rows) == spec.replication * len(set(rows)) else None
+
+
+def _save(disk: SimulatedDisk, rng: random.Random, images: list[dict[str, bytes]]) -> None:
+    images.append(disk.after_power_failure(rng))
