@@ -44,7 +44,8 @@ quick: $(READY) ## Run only the unit tests
 	$(PYTEST) -m "not slow and not simulation and not differential and not spark"
 
 OLDEST_TESTS ?= tests/client tests/cli tests/protocol tests/cluster/test_embedded.py tests/cluster/test_loads.py \
-	tests/engine/kernels tests/engine/expressions tests/transport/test_sockets.py tests/spark/test_read.py
+	tests/engine/kernels tests/engine/expressions tests/transport/test_sockets.py tests/spark/test_read.py \
+	tests/durability/test_reopen.py tests/durability/test_damage.py
 test-oldest: $(BIN)/uv ## Test with the lowest declared version of each dependency
 	$(BIN)/uv venv --quiet --clear --python $(BIN)/python build/oldest
 	$(BIN)/uv pip install --quiet --python build/oldest --resolution lowest-direct -e '.[test]'
@@ -74,6 +75,13 @@ clean: ## Remove the environment, build output and caches
 LOOPS ?= 25
 torture: $(READY) ## Kill, pause and partition real processes during ring changes (LOOPS=25)
 	$(BIN)/python -m tests.nodes.torture --loops $(LOOPS)
+
+torture-disk: $(READY) ## Kill a durable embedded store 100 times and a whole cluster 20 times
+	$(BIN)/python -m tests.durability.torture
+
+DISK_SEEDS ?= 1000
+soak-disk: $(READY) ## Simulate power failures and failing disks (DISK_SEEDS=1000)
+	CRESCANDO_DISK_SEEDS=$(DISK_SEEDS) $(PYTEST) tests/durability/test_simulation.py
 
 SEEDS ?= 20000
 soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)
@@ -118,6 +126,10 @@ bench-order: $(READY) ## The ordering layer against other replicated logs
 bench-cluster: $(READY) ## A cluster over TLS against PostgreSQL and Redis
 	$(INSTALL) -e '.[bench-cluster]'
 	$(BIN)/python -m benchmarks.cluster $(BENCH)
+
+bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reopening
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.durable $(BENCH)
 
 bench-elastic: $(READY) ## Scaling, range migration and repair
 	$(INSTALL) -e '.[bench-elastic]'
