@@ -51,7 +51,7 @@ def _pairs(index: PointIndex | IntervalIndex, keys: Any) -> set[tuple[int, int]]
 
 
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
-@pytest.mark.parametrize("seed", range(scaled(1, 4)))
+@pytest.mark.parametrize("seed", range(4))
 def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: Kernels) -> None:
     rng = np.random.default_rng(seed)
     keys = _keys(rng, dtype, (0, 1, 700, 9_000)[seed])
@@ -132,8 +132,8 @@ def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: K
             assert _pairs(index, keys) == expected
 
 
-@pytest.mark.parametrize("dtype", TYPES, ids=str)
-@pytest.mark.parametrize("seed", range(scaled(1, 4)))
+@pytest.mark.parametrize("dtype", scaled([np.dtype("int64")], TYPES), ids=str)
+@pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("cover", [8, 0], ids=["cut", "sorted"])
 def test_intervals_are_found_exactly(
     dtype: np.dtype[Any], seed: int, cover: int, active: Kernels, monkeypatch: pytest.MonkeyPatch
@@ -153,8 +153,8 @@ def test_intervals_are_found_exactly(
     assert _pairs(IntervalIndex(ends[0], ends[1], operations), keys) == expected
 
 
-@pytest.mark.parametrize("dtype", TYPES, ids=str)
-@pytest.mark.parametrize("seed", range(scaled(1, 6)))
+@pytest.mark.parametrize("dtype", scaled([np.dtype("int64")], TYPES), ids=str)
+@pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("has_range", [False, True])
 def test_several_columns_are_joined_as_one(
     dtype: np.dtype[Any], seed: int, has_range: bool, active: Kernels
@@ -219,7 +219,7 @@ def _same(name: str, *arguments: Any) -> None:
                 assert np.array_equal(a, b)
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, 5)))
+@pytest.mark.parametrize("seed", range(5))
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 def test_folds_and_bounds_are_the_same(dtype: np.dtype[Any], seed: int) -> None:
     rng = np.random.default_rng(seed)
@@ -239,7 +239,7 @@ def test_folds_and_bounds_are_the_same(dtype: np.dtype[Any], seed: int) -> None:
     _same("pair_within", *found, starts, counts, rng.permutation(n), keys, *ends)
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, 5)))
+@pytest.mark.parametrize("seed", range(5))
 def test_postings_are_the_same_and_complete(seed: int) -> None:
     rng = np.random.default_rng(seed)
     n, spread, base = (0, 1, 50, 500, 500)[seed], (1, 64, 63, 40, 4_000)[seed], -20
@@ -261,7 +261,7 @@ def test_postings_are_the_same_and_complete(seed: int) -> None:
     assert place == len(starts) == len(counts)
 
 
-@pytest.mark.parametrize("seed", range(scaled(2, 5)))
+@pytest.mark.parametrize("seed", range(5))
 def test_pairs_and_groups_are_the_same(seed: int) -> None:
     rng = np.random.default_rng(seed)
     counts = rng.integers(0, 5, 30)
@@ -276,7 +276,7 @@ def test_pairs_and_groups_are_the_same(seed: int) -> None:
 WIDTHS = [("uint8", "uint8"), ("int16", "int16"), ("int32", "int32"), ("int64", "int64")]
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, 3)))
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize(("narrow", "wide"), [*WIDTHS, ("uint8", "int32"), ("int16", "int32")])
 def test_values_are_scattered_alike(narrow: str, wide: str, seed: int) -> None:
     rng = np.random.default_rng(seed)
@@ -374,7 +374,7 @@ def _is_packed(values: Any, valid: Any, base: int, scale: int, width: int, whole
 
 
 @pytest.mark.parametrize("n_codes", [1, 3, 200, 5_000, 3_000_000])
-@pytest.mark.parametrize("seed", range(scaled(1, 4)))
+@pytest.mark.parametrize("seed", range(4))
 def test_codes_are_numbered_alike(n_codes: int, seed: int) -> None:
     rng = np.random.default_rng(seed)
     codes = rng.integers(0, n_codes, 300 * seed, dtype=np.int32)
@@ -386,7 +386,7 @@ def test_codes_are_numbered_alike(n_codes: int, seed: int) -> None:
     assert used.tolist() == list(dict.fromkeys(codes.tolist()))
 
 
-@pytest.mark.parametrize("seed", range(scaled(1, 3)))
+@pytest.mark.parametrize("seed", range(3))
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64])
 def test_lengths_are_added_alike(dtype: type, seed: int) -> None:
     rng = np.random.default_rng(seed)
