@@ -70,7 +70,7 @@ def add_to(commands: Any) -> None:
     up.set_defaults(run=_up)
 
     down = commands.add_parser(
-        "down", help="stop the cluster started from this directory and discard its data"
+        "down", help="stop the cluster started from this directory; without data_dir its rows are lost"
     )
     down.add_argument(
         "-f",

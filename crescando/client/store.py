@@ -515,7 +515,7 @@ class Store(Session, Generic[C]):
     """An open store, returned by `crescando.open` and `crescando.connect`.
 
     A store is itself a `Session`, and opens further ones with `session`. Use it as a context manager or
-    call `close`. Closing an embedded store discards its data; closing a connection leaves the cluster
+    call `close`. Closing a store without a path discards its data; closing a connection leaves the cluster
     running. A store cannot be used in a forked child process.
     """
 
