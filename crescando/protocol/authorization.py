@@ -121,6 +121,7 @@ from crescando.routing.rubberband.messages import (
     RenewLoad,
     SealLoad,
     Suspect,
+    Sync,
     Trust,
     decode_message,
     encode_message,
@@ -151,6 +152,7 @@ FREE = (
     HaveLoad,
     Ready,
     Suspect,
+    Sync,
     Trust,
 )
 """What is ordered without the right; all other configuration messages take it."""
