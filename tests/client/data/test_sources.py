@@ -52,7 +52,10 @@ def dictionary(prefix):
     ("values", "expected"),
     [
         (pl.Series(["a", None], dtype=pl.Enum(["b", "a"])), ["a", None]),
-        (pa.chunked_array(pl.Series(["a", None], dtype=pl.Categorical)), ["a", None]),
+        (
+            pl.Series(["a", None], dtype=pl.Categorical).to_arrow(compat_level=pl.CompatLevel.newest()),
+            ["a", None],
+        ),
         (pl.Series([KEY], dtype=pl.Object), [str(KEY)]),
         (pl.Series([5, None], dtype=pl.Int128), [5, None]),
         (pa.chunked_array([dictionary("a"), dictionary("b")]), ["a90", "b90"]),
