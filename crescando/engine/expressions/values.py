@@ -111,7 +111,11 @@ class Value:
 
 def stretched(array: NDArray[Any], shape: tuple[int, ...]) -> NDArray[Any]:
     """Give an array as it is if it has a shape, else a view that repeats it and may not be written."""
-    return array if array.shape == shape else np.broadcast_to(array, shape)
+    if array.shape == shape:
+        return array
+    spread = np.broadcast_to(array, shape)
+    # A view this short counts as contiguous, so it would reach a compiled kernel uncopied and read-only.
+    return spread if spread.size > 1 else spread.copy()
 
 
 def both_valid(left: Mask | None, right: Mask | None) -> Mask | None:

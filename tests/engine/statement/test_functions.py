@@ -238,7 +238,7 @@ def comparable(value):
 
 
 @pytest.mark.parametrize("op", [*sorted(set(OPERATORS) - {"in"}), *TEMPORAL, T.STRING], ids=str)
-def test_engines_agree_on_edge_values(op):
+def test_engines_agree_on_edge_values(op, kernel_set):
     random, found = Random(1), list(signatures(op))
     assert found
     for kinds, n_rows in product(found, (0, 1, 40, 41)):
