@@ -263,13 +263,6 @@ def test_what_is_announced_and_allowed_takes_memory_as_it_comes() -> None:
 # Noise.
 
 
-@pytest.fixture
-def cpu_clock(monkeypatch):
-    """Charge frames CPU time only, so that a busy machine cannot trip the fuzzer's stall check."""
-    monkeypatch.setattr(time, "perf_counter", time.thread_time)
-
-
-@pytest.mark.usefixtures("cpu_clock")
 def test_fuzzed_frames_do_no_harm() -> None:
     n_frames = scaled(2_000, 6_000)
     report = bombard(n_frames, seed=7)
@@ -280,7 +273,6 @@ def test_fuzzed_frames_do_no_harm() -> None:
     assert report.grown_bytes < GROWTH_BYTES
 
 
-@pytest.mark.usefixtures("cpu_clock")
 def test_an_exception_that_nobody_catches_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     decode = wire._decode
 
@@ -304,13 +296,12 @@ def test_a_frame_that_takes_long_is_found(monkeypatch: pytest.MonkeyPatch) -> No
         return decode(decoder, data)  # type: ignore[arg-type]
 
     monkeypatch.setattr(wire, "_decode", slow)
-    monkeypatch.setattr(time, "perf_counter", lambda: clock[0])
+    monkeypatch.setattr(time, "thread_time", lambda: clock[0])
 
     with pytest.raises(HostileFrameError, match=r"took 1\.50 s"):
         bombard(6_000, seed=7)
 
 
-@pytest.mark.usefixtures("cpu_clock")
 def test_memory_that_stays_is_found(monkeypatch: pytest.MonkeyPatch) -> None:
     kept: list[mmap.mmap] = []
 
