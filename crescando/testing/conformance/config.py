@@ -174,6 +174,7 @@ class _Walk:
         if self.make_genesis().encode() != encoded:
             raise self._broken("determinism", "two results of make_genesis encode to different bytes")
         self.walked = Walked(encoded)
+        self._kinds_seen: set[MessageKind] = set()
         self._check_copy(self.config, encoded)
 
     def step(self) -> None:
@@ -252,7 +253,10 @@ class _Walk:
         """Ask everything, twice where `apply` does not come between."""
         encoded = self._ask(config.encode)
         target = self._target(config, message)
-        if told(self._target(config, message)) != told(target):
+        # A random choice among a few processes often repeats by chance, and would be blamed on another rule.
+        repeats = 1 if message.kind in self._kinds_seen else 32
+        self._kinds_seen.add(message.kind)
+        if any(told(self._target(config, message)) != told(target) for _ in range(repeats)):
             raise self._broken("determinism", "destset returned different results for the same message")
         if isinstance(target, str) or message.kind is not MessageKind.CONFIG:
             self._check_unchanged(config, encoded, "destset")

@@ -62,14 +62,16 @@ class WritesChange(Broadcast):
 
 
 class Random(ReadsChange):
+    rng: ClassVar[random.Random] = random.Random(0)
+
     def read(self, message: Message) -> Destinations:
-        return {random.choice(storages(self)): (FULL_RING,)}
+        return {self.rng.choice(storages(self)): (FULL_RING,)}
 
 
 class Clock(ReadsChange):
     def read(self, message: Message) -> Destinations:
         here = storages(self)
-        return {here[time.monotonic_ns() // 64 % len(here)]: (FULL_RING,)}
+        return {here[random.Random(time.monotonic_ns()).randrange(len(here))]: (FULL_RING,)}
 
 
 class Hashing(ReadsChange):

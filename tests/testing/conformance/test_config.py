@@ -87,6 +87,13 @@ def test_a_planted_bug_is_found_and_its_rule_named(kind: type, rules: set[str]) 
     assert str(caught.value).startswith(caught.value.rule + ": ")
 
 
+def test_a_random_config_is_never_blamed_on_another_rule():
+    for seed in range(300):
+        faulty.Random.rng.seed(seed)
+        with pytest.raises(ConformanceError, match=r"^determinism: "):
+            check_config(faulty.genesis_of(faulty.Random), limit_s=math.inf)
+
+
 def test_a_slow_plug_in_is_reported() -> None:
     with pytest.raises(ConformanceError) as caught:
         check_config(faulty.genesis_of(faulty.Slow), limit_s=0.001)
