@@ -166,6 +166,7 @@ class _Walk:
     _by_bytes: dict[bytes, bytes] = field(default_factory=dict)
     _message: Message | None = None
     _n_newcomers: int = 0
+    _kinds_seen: set[MessageKind] = field(default_factory=set)
 
     def __post_init__(self) -> None:
         self._rng = random.Random(self.seed)
@@ -174,7 +175,6 @@ class _Walk:
         if self.make_genesis().encode() != encoded:
             raise self._broken("determinism", "two results of make_genesis encode to different bytes")
         self.walked = Walked(encoded)
-        self._kinds_seen: set[MessageKind] = set()
         self._check_copy(self.config, encoded)
 
     def step(self) -> None:
