@@ -9,6 +9,7 @@ cannot help until somebody changes a file or a setting.
 
 from __future__ import annotations
 
+import errno
 import os
 import ssl
 from typing import NamedTuple
@@ -29,6 +30,11 @@ PEER_CLOSED = Cause("the peer closed the connection")
 CLOSED_IN_HANDSHAKE = Cause(
     "the peer closed the connection during the TLS handshake; if this persists, check that its port uses TLS"
 )
+
+DISCONNECTS = frozenset(
+    {PEER_CLOSED, CLOSED_IN_HANDSHAKE, Cause(os.strerror(errno.ECONNRESET)), Cause(os.strerror(errno.EPIPE))}
+)
+"""The peer went away. Closing a socket with unread data resets the connection."""
 
 _VERIFY = {
     2: "its certificate was not issued by a trusted CA",

@@ -95,6 +95,8 @@ class Link:
         When it was last seen that something had come.
     timer : asyncio.TimerHandle or None
         The time limit of an answered handshake.
+    is_routine_close : bool
+        Whether this side ended the handshake for a reason that needs no warning.
     """
 
     def __init__(
@@ -114,6 +116,7 @@ class Link:
         self.channel: SocketChannel | None = None
         self.ends_s = math.inf
         self.heard_s = 0.0
+        self.is_routine_close = False
         self.timer: asyncio.TimerHandle | None = None
 
     @property

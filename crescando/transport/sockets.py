@@ -25,7 +25,7 @@ from typing import Any
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
 from crescando.transport.audit import Audit
 from crescando.transport.base import Codec, Decode, Endpoint, Transport
-from crescando.transport.causes import CLOSED_IN_HANDSHAKE, PEER_CLOSED, Cause, words_of
+from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, Cause, words_of
 from crescando.transport.connection import Connection
 from crescando.transport.credentials import PROTOCOL_NAME, Credentials
 from crescando.transport.framing import Body, FrameKind
@@ -208,7 +208,8 @@ class SocketTransport(Transport):
         self._servers.clear()
         for process in list(self._endpoints):
             self.detach(process)
-        for connection in list(self._links):
+        for connection, link in list(self._links.items()):
+            link.is_routine_close = True
             connection.close("the transport is closed")
         self._tending.stop()
 
@@ -402,9 +403,12 @@ class SocketTransport(Transport):
         if link.question is not None and not link.question.done():
             kind = RemoteProtocolError if cause.is_permanent else ConnectionError
             link.question.set_exception(kind(cause.text))
-        if link.is_answered and cause not in (PEER_CLOSED, CLOSED_IN_HANDSHAKE):
+        if link.is_answered and cause not in DISCONNECTS:
             who = f"{link.pair[1]}" if link.pair is not None else "somebody"
-            self.audit.refuse(f"{who} at {connection.address or 'a local socket'}", cause.text)
+            if link.is_routine_close:
+                logger.debug("ended the handshake with %s: %s", who, cause.text)
+            else:
+                self.audit.refuse(f"{who} at {connection.address or 'a local socket'}", cause.text)
         if link.pair is not None:
             if self._welcomed.get(link.pair) is link:
                 del self._welcomed[link.pair]
@@ -445,19 +449,19 @@ class SocketTransport(Transport):
         if fault:
             self._turn_down(link, Refusal(fault, is_permanent=True))
         elif hello.receiver not in self._endpoints:
-            self._turn_down(link, Refusal(f"{hello.receiver} is not running at this address"))
+            self._defer(link, Refusal(f"{hello.receiver} is not running at this address"))
         elif dial is not None and dial.link is not None and pair[0] < pair[1]:
-            self._turn_down(
+            self._defer(
                 link, Refusal("a connection in the opposite direction is in progress", is_crossed=True)
             )
         elif earlier is not None and earlier.attempt > hello.attempt:
-            self._turn_down(link, Refusal("a newer connection attempt is in progress"))
+            self._defer(link, Refusal("a newer connection attempt is in progress"))
         elif full := self._fullness(link, pair):
             self._turn_down(link, Refusal(full))
         else:
             assert decode is not None
             if earlier is not None:
-                earlier.pair = None
+                earlier.pair, earlier.is_routine_close = None, True
                 earlier.connection.close("superseded by a newer connection attempt")
             link.pair, link.attempt, link.decode = pair, hello.attempt, decode
             self._welcomed[pair] = link
@@ -482,6 +486,11 @@ class SocketTransport(Transport):
         certificate = link.certificate
         denial = "" if certificate is None else certificate.right_fault_of(self.cluster, peer)
         return self._decoder_for(peer, owner, denial)
+
+    def _defer(self, link: Link, refusal: Refusal) -> None:
+        """Refuse an authorized peer without a warning: such races occur whenever nodes start or stop."""
+        link.is_routine_close = True
+        self._turn_down(link, refusal)
 
     def _turn_down(self, link: Link, refusal: Refusal) -> None:
         """Refuse a session, on whichever side it was asked for, and let the peer know why."""
@@ -521,7 +530,7 @@ class SocketTransport(Transport):
     def _on_confirm(self, link: Link, pair: Pair) -> None:
         del self._welcomed[pair]
         if pair[0] not in self._endpoints:
-            link.pair = None
+            link.pair, link.is_routine_close = None, True
             link.connection.close("the process is no longer running at this address")
             return
         self._give_up(pair)

@@ -690,7 +690,9 @@ def test_where_nobody_listens_the_question_is_refused(
 # The log.
 
 
-@pytest.mark.parametrize(("code", "told"), [(errno.ENOTCONN, 0), (errno.ETIMEDOUT, 1)])
+@pytest.mark.parametrize(
+    ("code", "told"), [(errno.ENOTCONN, 0), (errno.ECONNRESET, 0), (errno.EPIPE, 0), (errno.ETIMEDOUT, 1)]
+)
 def test_whoever_leaves_in_the_middle_is_not_told_of_as_refused(
     forger: Forger, loop: asyncio.AbstractEventLoop, code: int, told: int
 ) -> None:
