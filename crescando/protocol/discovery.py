@@ -63,7 +63,8 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     `routers` are the members of the ordering group as far as the node knows;
     `config` is the newest configuration that a router of the node has learned,
     empty without one. `now_s` is the calendar's clock. `request_bytes` is how long one
-    request of a client may be, 0 if the node does not say.
+    request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
+    if it is not; `is_stopping` is set once it has been signalled to stop.
     """
 
     version: str
@@ -74,6 +75,8 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     config: bytes
     places: tuple[Place, ...]
     request_bytes: int = 0
+    readiness: str = ""
+    is_stopping: bool = False
 
 
 NOBODY_LEADS = "no router leads"

@@ -88,6 +88,10 @@ class Follower(ABC, Generic[V]):
         """Learn with whom this member has to do, and speak to whoever is new among them."""
 
     @property
+    def is_informed(self) -> bool:
+        return self._is_informed
+
+    @property
     def ballot(self) -> Ballot:
         return self.acceptor.promised
 
