@@ -19,7 +19,7 @@ from typing import Any
 from crescando.composition.assembly import Names
 from crescando.errors import SpecError, nearest_name
 from crescando.spec import ClusterSpec
-from crescando.transport.addresses import parse_address
+from crescando.transport.addresses import PORT_MAX, parse_address
 from crescando.transport.handshake import CLIENT_BYTES_MIN, SocketLimits
 from crescando.transport.identity import is_name
 from crescando.types import ProcessId
@@ -27,6 +27,9 @@ from crescando.types import ProcessId
 HOST = "127.0.0.1"
 PORTS = {"routers": 7401, "storages": 7421, "supers": 7461}
 """Where the first process of each kind listens if the file does not say; the others follow."""
+
+MONITORING_OFFSET = 2000
+"""Default distance between a node's own port and its monitoring port."""
 
 GROUP_MAX = 10_000
 """Processes of one kind; whoever asks for more has mistyped."""
@@ -58,8 +61,9 @@ _CLUSTER = {
     "data_dir": str,
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
+_MONITORING: dict[str, type] = {"enabled": bool, "host": str, "port_offset": int, "ports": dict}
 _TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
-_SAID = {int: "an integer", float: "a number", str: "a string", bool: "true or false"}
+_SAID = {int: "an integer", float: "a number", str: "a string", bool: "true or false", dict: "a table"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -72,6 +76,8 @@ class Seat:
     port: int
     is_founding: bool = True
     """True for a founding member, False for a standby that joins later."""
+    monitoring: tuple[str, int] | None = None
+    """Host and port of the node's HTTP endpoints, if they are enabled."""
 
     @property
     def process(self) -> ProcessId:
@@ -167,7 +173,7 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
 
 
 def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
-    known = ("cluster", *_KINDS, "addresses", "network", *_PARTS)
+    known = ("cluster", *_KINDS, "addresses", "network", "monitoring", *_PARTS)
     for name, table in tables.items():
         if name not in known:
             raise SpecError(f"unknown table [{name}]{_or(name, known)}; valid tables are {', '.join(known)}")
@@ -199,7 +205,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         path=path,
         name=name,
         spec=spec,
-        seats=_seats(groups, spec, tables.get("addresses", {})),
+        seats=_monitored(_seats(groups, spec, tables.get("addresses", {})), tables.get("monitoring", {})),
         certificates=Path(cluster.get("certificates", "certs")),
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),
@@ -285,6 +291,34 @@ def _seats(
         if other is not seat:
             raise SpecError(f"{other.node} and {seat.node} both listen at {seat.address}; change one port")
     return tuple(seats)
+
+
+def _monitored(seats: tuple[Seat, ...], table: Mapping[str, Any]) -> tuple[Seat, ...]:
+    """Return the seats with the addresses that ``[monitoring]`` assigns."""
+    given = _checked("monitoring", table, _MONITORING)
+    ports = _checked("monitoring.ports", given.get("ports", {}), {seat.node: int for seat in seats})
+    if given and "enabled" not in given:
+        raise SpecError("[monitoring] has settings but is not enabled; add enabled = true or enabled = false")
+    if not given.get("enabled"):
+        return seats
+    host = given.get("host", HOST).removeprefix("[").removesuffix("]")
+    if not host:
+        raise SpecError('monitoring.host must not be empty; use "0.0.0.0" to listen on every interface')
+    taken = {(seat.host, seat.port): seat.node for seat in seats}
+    monitored = []
+    for seat in seats:
+        # Derived from the node's own port, so that adding a node renumbers no other.
+        port = ports.get(seat.node, seat.port + given.get("port_offset", MONITORING_OFFSET))
+        other = taken.get((seat.host, port))
+        if other or not 1 <= port <= PORT_MAX:
+            problem = f"is already used by {other}" if other else f"is not between 1 and {PORT_MAX}"
+            raise SpecError(
+                f"monitoring port {port} of {seat.node} {problem}; change monitoring.port_offset or "
+                f"monitoring.ports.{seat.node}"
+            )
+        taken[seat.host, port] = seat.node
+        monitored.append(replace(seat, monitoring=(host, port)))
+    return tuple(monitored)
 
 
 def _checked(table: str, values: Mapping[str, Any], types: Mapping[str, type]) -> dict[str, Any]:

@@ -1,0 +1,115 @@
+"""Prometheus metrics, derived on each scrape from the counters that processes already keep."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+from crescando.protocol.discovery import Described, Hosts
+from crescando.routing.rubberband.config import Rubberband
+
+if TYPE_CHECKING:
+    from prometheus_client import Metric
+
+# Source value: (metric name, help). Names that end in _total are counters, the others gauges.
+_PER_PROCESS = {
+    "up": ("up", "Whether the process is running."),
+    "incarnation": ("incarnation", "Incarnation of the process; increases when it rejoins."),
+    "has_leader": ("has_leader", "Whether the process knows a lead router."),
+    "position": ("position", "Last log position learned or delivered."),
+    "leads": ("router_is_leader", "Whether this router is the leader."),
+    "learned_instances": ("router_instances_total", "Consensus instances learned."),
+    "pending": ("router_pending", "Submissions waiting to be ordered."),
+    "unstable_bytes": ("router_unstable_bytes", "Size of the ordered messages awaiting acknowledgement."),
+    "operations": ("operations_total", "Operations executed by this replica."),
+    "queued": ("queued_operations", "Operations waiting for a scan cycle."),
+    "cycles": ("scan_cycles_total", "Scan cycles executed."),
+    "cycle_s": ("scan_seconds_total", "Elapsed time spent in scan cycles."),
+    "rows_scanned": ("scanned_rows_total", "Rows scanned."),
+    "compactions": ("compactions_total", "Compactions of the existing tables."),
+    "rows": ("rows", "Rows held by this replica."),
+    "staged_rows": ("staged_rows", "Rows of unpublished bulk loads."),
+    "bytes": ("data_bytes", "Memory held by tables and their snapshots."),
+    "memory_bytes": ("memory_used_bytes", "Memory that counts towards the limit."),
+    "memory_limit": ("memory_limit_bytes", "Memory limit of the storage process."),
+    "is_full": ("memory_full", "Whether memory backpressure is active."),
+    "pins": ("pins", "Open pins."),
+    "pinned_bytes": ("pinned_bytes", "Memory retained only for pins."),
+    "watched": ("supervised_processes", "Processes that this supervisor monitors."),
+    "silent": ("unresponsive_processes", "Monitored processes that are not responding."),
+    "suspicions": ("suspicions_total", "Suspicions raised by this supervisor."),
+}
+
+
+def exposition(described: Described, accept: str) -> tuple[str, bytes]:
+    """Return the content type and body of a scrape, in the format that the Accept header selects."""
+    from prometheus_client import CollectorRegistry, ProcessCollector
+    from prometheus_client.exposition import choose_encoder
+
+    # The global registry belongs to the application that embeds the store.
+    registry = CollectorRegistry()
+    registry.register(_Collector(described))
+    ProcessCollector(registry=registry)
+    encode, content_type = choose_encoder(accept)
+    return content_type, encode(registry)
+
+
+@dataclass(eq=False)
+class _Collector:
+    described: Described
+
+    def collect(self) -> Iterator[Metric]:
+        from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, InfoMetricFamily
+
+        described = self.described
+        yield InfoMetricFamily("crescando_build", "Version of crescando.", {"version": described.version})
+        processes = {(host.process.role, host.process.node): _values(host) for host in described.hosts}
+        for key, (name, description) in _PER_PROCESS.items():
+            kind = CounterMetricFamily if name.endswith("_total") else GaugeMetricFamily
+            family = kind(f"crescando_{name}", description, labels=("role", "node"))
+            for labels, values in processes.items():
+                if key in values:
+                    family.add_metric(labels, values[key])
+            if family.samples:
+                yield family
+        # The configuration of a standby or a partitioned follower is stale.
+        if any(host.counters.get("leads") for host in described.hosts):
+            for name, description, value in _cluster_values(described):
+                yield GaugeMetricFamily(f"crescando_cluster_{name}", description, value)
+
+
+def _values(host: Hosts) -> dict[str, float]:
+    values: dict[str, float] = {
+        **host.counters,
+        "up": host.is_running,
+        "incarnation": host.process.incarnation,
+        "has_leader": host.lead is not None,
+        "position": host.position,
+    }
+    if "cycle_us" in values:
+        values["cycle_s"] = values["cycle_us"] / 1e6
+    # A negative position means that there is none yet.
+    return {key: value for key, value in values.items() if value >= 0}
+
+
+def _cluster_values(described: Described) -> Iterator[tuple[str, str, int]]:
+    config = Rubberband.decode(described.config)
+    ring, changes, live = config.ring, config.changes, config.storages - config.pending
+    replicas = [len(live.intersection(ring.owners(arc))) for arc in range(len(ring.arcs))]
+    n_short = sum(n < ring.promised for n in replicas)
+    yield "routers", "Members of the router group.", len(described.routers)
+    yield "supervisors", "Member supervisors.", len(config.supers)
+    yield "storages", "Storage processes on the ring.", len(ring.processes)
+    yield "failed_storages", "Failed storage processes that are not yet replaced.", len(config.failed)
+    yield "standby_storages", "Storage processes on standby.", len(config.standbys)
+    yield "clients", "Member clients.", len(config.clients)
+    yield "tables", "Tables.", len(config.tables)
+    yield "replication_factor", "Configured replicas of each row.", ring.promised
+    yield "min_replicas", "Live replicas of the least replicated key range.", min(replicas)
+    yield "ranges", "Key ranges.", len(replicas)
+    yield "under_replicated_ranges", "Key ranges with fewer live replicas than configured.", n_short
+    yield "unavailable_ranges", "Key ranges without a live replica.", replicas.count(0)
+    yield "moves", "Ring changes in progress.", len(changes)
+    yield "move_transfers", "Transfers of the changes in progress.", sum(len(x.copies) for x in changes)
+    yield "move_transfers_done", "Completed transfers of those changes.", sum(len(x.ready) for x in changes)
