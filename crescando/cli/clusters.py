@@ -33,6 +33,7 @@ ADMIN = "admin"
 """The client as which the command line asks; ``crescando certs init`` makes its file."""
 
 WATCH_S = 2.0
+WAIT_S = 120.0
 LOOK_S = 0.05
 
 _CLEAR = "\x1b[H\x1b[2J"
@@ -85,7 +86,17 @@ def add_to(commands: Any) -> None:
         "status", help="show the health of the cluster and its nodes; exit with status 1 if unhealthy"
     )
     add_file(status)
-    status.add_argument(
+    repeat = status.add_mutually_exclusive_group()
+    repeat.add_argument(
+        "--wait",
+        nargs="?",
+        type=seconds,
+        const=WAIT_S,
+        metavar="SECONDS",
+        help="wait until the cluster is healthy, every node is ready and no rows are moving; exit with "
+        f"status 1 after this time ({WAIT_S:g} seconds if no value is given)",
+    )
+    repeat.add_argument(
         "--watch",
         nargs="?",
         type=seconds,
@@ -174,7 +185,7 @@ def _up(parsed: argparse.Namespace) -> int:
     began_s = time.monotonic()
     with launcher.running():
         if launcher.wait_ready(timeout_s):
-            _say(
+            _report_ready(
                 f"the cluster {file.name!r} is ready after {time.monotonic() - began_s:.1f} s: {url_of(file)}"
             )
             launcher.watch()
@@ -190,10 +201,17 @@ def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -
     node = make_node(file, parsed.node, 1 if parsed.found else time.time_ns() // 1_000_000)
     return run_node(
         node,
-        ready=lambda: _say(f"{node.me} takes part, at {file.seat(parsed.node).address}"),
+        ready=lambda: _report_ready(f"{node.me} takes part, at {file.seat(parsed.node).address}"),
         failed=lambda why: print(f"crescando: {node.me}: {why}", file=sys.stderr),
         ready_s=timeout_s,
     )
+
+
+def _report_ready(line: str) -> None:
+    from crescando.nodes.systemd import notify
+
+    _say(line)
+    notify("READY=1")
 
 
 def _detached(file: ClusterFile, timeout_s: float) -> int:
@@ -314,10 +332,17 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
 def _status(parsed: argparse.Namespace) -> int:
     from crescando.nodes.files import client_credentials
     from crescando.nodes.health import look
+    from crescando.nodes.rolling import wait_for
 
     file, folder = find_file(parsed.file)
     with chdir(folder):
         credentials = client_credentials(file.certificates, ADMIN)
+    if parsed.wait is not None:
+        health, reason = wait_for(lambda: look(file, credentials), parsed.wait)
+        print(json.dumps(health.to_json()) if parsed.json else health)
+        if reason:
+            print(f"crescando: not ready after {parsed.wait:g} s: {reason}", file=sys.stderr)
+        return 1 if reason else 0
     while True:
         health = look(file, credentials)
         text = json.dumps(health.to_json()) if parsed.json else str(health)

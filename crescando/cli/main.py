@@ -14,7 +14,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from crescando import __version__
-from crescando.cli import backups, certs, clusters, elastic
+from crescando.cli import backups, certs, clusters, elastic, restart, starter
 from crescando.errors import CrescandoError
 
 QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000
@@ -80,8 +80,10 @@ def _parser() -> argparse.ArgumentParser:
         help="use the cluster started from this directory with 'crescando up'; kills real processes",
     )
     demo.set_defaults(run=_demo)
+    starter.add_to(commands)
     certs.add_to(commands)
     clusters.add_to(commands)
+    restart.add_to(commands)
     elastic.add_to(commands)
     backups.add_to(commands)
     return parser

@@ -27,7 +27,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     Returns
     -------
     int
-        0 if it was ended, 2 if it could not begin, 3 if its process stopped by itself.
+        0 if it was ended, 2 if it could not begin, 3 if its process stopped by itself, 4 if rows were lost.
     """
     parser = argparse.ArgumentParser(prog="python -m crescando.nodes")
     parser.add_argument("file", help="cluster file")

@@ -27,7 +27,7 @@ import msgspec
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for
-from crescando.nodes.lifecycle import END_S, READY_S
+from crescando.nodes.lifecycle import END_S, ENDED, READY_S
 from crescando.nodes.logs import cut_logs, last_lines
 from crescando.nodes.run_directory import FOLDER, LOOK_S, Running, remove, take, write_record
 from crescando.roles.membership import LEFT
@@ -257,7 +257,7 @@ class Launcher:
             if self.file.restart and not child.fault.startswith(LEFT):
                 again = self._again.setdefault(node, _Again(0.0))
                 now_s = time.monotonic()
-                if now_s - child.started_s > LIVES_LONG_S:
+                if now_s - child.started_s > LIVES_LONG_S or child.process.returncode == ENDED:
                     again.pause_s = RESTART_S
                 again.at_s, again.pause_s = now_s + again.pause_s, min(2 * again.pause_s, RESTART_S_MAX)
         return bool(ended)
@@ -281,6 +281,8 @@ class Launcher:
         status = child.process.poll()
         if child.fault:
             return child.fault
+        if status == ENDED:
+            return "stopped on request"
         if status is not None and status < 0:
             return f"killed by signal {-status}"
         lines = last_lines(self.folder / f"{child.seat.node}.log", _LOG_LINES)
@@ -300,7 +302,11 @@ class Launcher:
     # The end.
 
     def _end(self) -> None:
-        for child in self._children.values():
+        # Supervisors go first, so that they do not report the others as failed.
+        for child in sorted(self._children.values(), key=lambda child: child.seat.role != "super"):
+            # The end of its input distinguishes this from the stop of one node, which hands rows over.
+            assert child.process.stdin is not None
+            child.process.stdin.close()
             with suppress(ProcessLookupError):
                 child.process.terminate()
         deadline_s = time.monotonic() + END_S

@@ -16,8 +16,10 @@ import random
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from typing import Any
+
+from msgspec.structs import replace
 
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
@@ -26,7 +28,10 @@ from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.address_book import AddressBook, places_of
 from crescando.nodes.clusterfile import ClusterFile, Seat, read_cluster_file
 from crescando.nodes.discovery import Asking
+from crescando.nodes.handover import GRACE_S, Handover
 from crescando.nodes.inspection import describe_processes
+from crescando.nodes.monitoring import Monitor
+from crescando.nodes.readiness import readiness_of
 from crescando.nodes.startup import DurableStartup, Start
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
@@ -50,7 +55,7 @@ LOOK_S = 0.02
 ASK_S = 0.1
 """How often it asks others whether they are there."""
 
-PATIENCE_S = 3.0
+PATIENCE_S = 20.0
 """After so long a wait for others the log names them."""
 
 LISTEN_S = 10.0
@@ -108,6 +113,7 @@ class Node:
         self._team: Team | None = None
         self._startup = DurableStartup(file, seat, self._restart) if file.data_dir else None
         self._restart_reason = ""
+        self._is_stopping = False
         self._loop = LoopThread(f"crescando-{seat.node}", new_event_loop())
         self._transport = self._loop.call(lambda: self._make_transport(credentials))
         describer = Describer(node_of(seat.node), self.describe, self._change_routers)
@@ -115,6 +121,7 @@ class Node:
             describer.on_startup = self._startup.answer
         self._asking = Asking(describer, self._transport, self._loop)
         self._processes: Processes | None = None
+        self._monitor = Monitor(lambda: self._loop.call(self.describe), self.readiness)
         self._beginning: Future[None] = Future()
         self._begins: asyncio.Task[None] | None = None
 
@@ -131,7 +138,7 @@ class Node:
     # The life of a node.
 
     def start(self) -> None:
-        """Listen, and begin; `wait_ready` tells when the process takes part.
+        """Listen, and start the process in the background.
 
         Raises
         ------
@@ -147,6 +154,8 @@ class Node:
             ) from error
         except TimeoutError:
             raise DeadlineError(f"{self._seat.node} did not start listening within {LISTEN_S} s") from None
+        if self._seat.monitoring:
+            self._monitor.start(*self._seat.monitoring)
         self._beginning = self._run(self._begin())
 
     async def _listen(self) -> None:
@@ -192,11 +201,16 @@ class Node:
             core = assembly.storage(self.me, routers, start.journal)
         self._scanner = ScanThreads(1)
         meter = Meter() if self.file.meter else None
-        self._processes = Processes(self._loop, self._transport, self._scanner, meter)
-        self._processes.run(core, engine, ended=self.ended.set)
+        processes = Processes(self._loop, self._transport, self._scanner, meter)
+        n_local = sum(seat.role == "storage" and seat.host == self._seat.host for seat in self.file.seats)
+        processes.run(core, engine, ended=self.ended.set, n_local=max(1, n_local))
+        # Assigned last, because other threads look the process up.
+        self._processes = processes
 
     def wait_ready(self, timeout_s: float, is_over: Callable[[], bool] = lambda: False) -> bool:
-        """Wait until the process takes part in the cluster; True if it does, False if `is_over` says so.
+        """Wait until the process has reached the routers; return False if `is_over` ends the wait.
+
+        It may still be empty then; `readiness` reports when another node can be stopped.
 
         Raises
         ------
@@ -226,6 +240,29 @@ class Node:
             why = self._startup.activity
         raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
 
+    def readiness(self) -> str:
+        """Return why it is not yet safe to stop another node, or an empty string. Any thread may call it."""
+        if self._is_stopping:
+            return "stopping"
+        if self._processes is None:
+            return self._startup.activity if self._startup else "waiting for other nodes"
+        core = self._processes[self.me].core
+        return f"stopped: {self.reason}" if core is None or self.ended.is_set() else readiness_of(core)
+
+    def hand_over(self, is_cancelled: Callable[[], bool]) -> str:
+        """Move rows that exist nowhere else to other nodes; return the obstacle, or an empty string."""
+        self._is_stopping = True
+        if self._processes is None or self.me.role != "storage" or self.file.data_dir:
+            return ""
+        has_peers = sum(seat.role == "storage" for seat in self.file.seats) > 1
+        grace_s = GRACE_S + self.file.spec.super_.suspicion_s if has_peers else 0.0
+        handover = Handover(self._processes[self.me], self._asking, grace_s)
+        outcome = asyncio.run_coroutine_threadsafe(handover.run(), self._loop.loop)
+        while not wait([outcome], LOOK_S).done:
+            if is_cancelled() and outcome.cancel():
+                return "the handover was interrupted" if handover.is_last else ""
+        return outcome.result()
+
     @property
     def reason(self) -> str:
         """Why the process has stopped; empty while it runs or has not begun."""
@@ -248,6 +285,7 @@ class Node:
         if self._startup is not None and self._processes is not None:
             # The other nodes may be stopping too, and trimming needs them.
             self._processes.checkpoint(timeout_s, trims=False)
+        self._monitor.stop()
         self._run(end()).result(timeout_s)
         if self._scanner is not None:
             self._scanner.close(timeout_s)
@@ -332,7 +370,8 @@ class Node:
         """Give what this node says to whoever asks."""
         routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
         request_bytes = self.file.network.request_bytes
-        return describe_processes(self._processes, routers, self._book.places(), request_bytes)
+        described = describe_processes(self._processes, routers, self._book.places(), request_bytes)
+        return replace(described, readiness=self.readiness(), is_stopping=self._is_stopping)
 
 
 class _Patience:

@@ -327,7 +327,8 @@ def test_nodes_can_be_started_one_by_one_and_come_back_as_a_later_life(tmp_path:
         for process in nodes.values():
             assert process.stdout is not None
             process.stdout.close()
-    assert statuses == [0, 0, 0]
+    # s1 had the only copy of a row.
+    assert statuses == [0, 4, 0]
     assert not any(listens(seat.port) for seat in file.seats)
 
 

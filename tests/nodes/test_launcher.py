@@ -247,6 +247,9 @@ class _Ready(_Left):
     def wait_ready(self, timeout_s: float, is_over: object) -> bool:
         return True
 
+    def readiness(self) -> str:
+        return ""
+
 
 def test_the_interpreter_is_tuned_before_a_node_is_ready(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(signal, "signal", lambda *_: None)

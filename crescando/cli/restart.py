@@ -1,0 +1,118 @@
+"""``crescando restart --rolling``."""
+
+from __future__ import annotations
+
+import argparse
+import json
+import os
+import shlex
+import signal
+import subprocess
+from collections.abc import Callable
+from typing import TYPE_CHECKING, Any
+
+from crescando.cli.clusters import ADMIN, add_file, connected, find_file, seconds
+from crescando.errors import CrescandoError, DeadlineError, SpecError
+
+if TYPE_CHECKING:
+    from crescando.nodes.clusterfile import ClusterFile, Seat
+    from crescando.types import ProcessId
+
+TIMEOUT_S = 600.0
+
+
+def add_to(commands: Any) -> None:
+    """Register the command."""
+    restart = commands.add_parser(
+        "restart",
+        help="restart nodes one at a time while the cluster serves",
+        description="Restart each node and wait until the cluster is ready again. Refuses if the cluster "
+        "is unhealthy, or if stopping a node would lose rows or the router majority.",
+    )
+    restart.add_argument("nodes", nargs="*", metavar="NODE", help="nodes to restart (default: all)")
+    restart.add_argument("--rolling", action="store_true", required=True, help="restart one node at a time")
+    restart.add_argument(
+        "--exec",
+        metavar="COMMAND",
+        help="command that restarts a node, run without a shell after substituting {node} and {host}; "
+        "required unless the cluster was started from this directory with 'crescando up'",
+    )
+    restart.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        default=TIMEOUT_S,
+        help=f"seconds to wait for each node (default: {TIMEOUT_S:g})",
+    )
+    add_file(restart)
+    restart.set_defaults(run=_restart)
+
+
+def _restart(parsed: argparse.Namespace) -> int:
+    from crescando.nodes.files import client_credentials
+    from crescando.nodes.health import look
+    from crescando.nodes.rolling import RollingRestart
+
+    file, folder = find_file(parsed.file)
+    seats = [file.seat(node) for node in parsed.nodes]
+    restart = _by_launcher(file) if parsed.exec is None else _by_command(parsed.exec, parsed.timeout)
+    credentials = client_credentials(folder / file.certificates, ADMIN)
+
+    def replace(process: ProcessId) -> None:
+        with connected(file, folder) as store:
+            store.cluster.replace(process).result(parsed.timeout)
+
+    def report(process: ProcessId) -> None:
+        record = {"node": process.node, "process": str(process)}
+        print(json.dumps(record) if parsed.json else f"{process.node} restarted as {process}", flush=True)
+
+    RollingRestart(file, lambda: look(file, credentials), restart, replace, report, parsed.timeout).run(seats)
+    return 0
+
+
+def _by_launcher(file: ClusterFile) -> Callable[[Seat], None]:
+    from crescando.nodes.run_directory import find_running
+
+    running = find_running(file.name)
+    # Clusters can share a name, and the one that is checked must be the one that is signalled.
+    if running is None or running.file != str(file.path.resolve()):
+        raise SpecError(
+            f"the cluster of {file.path} was not started from this directory; specify how to restart a node, "
+            "such as --exec 'ssh {host} systemctl restart --no-block crescando@{node}'"
+        )
+    if not file.restart:
+        raise SpecError(
+            f"{file.path} sets restart = false, so the launcher would not start a node again; use --exec"
+        )
+
+    def restart(seat: Seat) -> None:
+        current = find_running(file.name)
+        if current is None or seat.node not in current.nodes:
+            raise SpecError(f"{seat.node} is not run by the launcher in this directory; use --exec")
+        os.kill(current.nodes[seat.node], signal.SIGTERM)
+
+    return restart
+
+
+def _by_command(template: str, timeout_s: float) -> Callable[[Seat], None]:
+    try:
+        words = shlex.split(template)
+    except ValueError as error:
+        raise SpecError(f"--exec is not a valid command: {error}") from error
+    if "{node}" not in template:
+        raise SpecError("--exec must contain {node}, so that it restarts only that node")
+
+    def restart(seat: Seat) -> None:
+        command = [word.replace("{node}", seat.node).replace("{host}", seat.host) for word in words]
+        try:
+            # Its output goes to standard error, to keep --json parseable.
+            status = subprocess.run(command, stdout=2, timeout=timeout_s, check=False).returncode
+        except subprocess.TimeoutExpired:
+            raise DeadlineError(f"'{shlex.join(command)}' did not finish within {timeout_s:g} s") from None
+        if status:
+            raise CrescandoError(
+                f"the rolling restart stopped at {seat.node}: '{shlex.join(command)}' exited "
+                f"with status {status}"
+            )
+
+    return restart

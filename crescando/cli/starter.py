@@ -1,0 +1,58 @@
+"""``crescando init``: write a starter cluster file."""
+
+from __future__ import annotations
+
+import argparse
+import shlex
+from pathlib import Path
+from typing import Any
+
+from crescando.cli.clusters import FILE
+from crescando.errors import SpecError
+
+STARTER = """\
+# Nine nodes on this host; any one of them can fail or restart while the cluster serves.
+# Paths are relative to the working directory.
+
+[cluster]
+name = "crescando"      # must match the certificates
+replication = 3         # replicas of each row
+certificates = "certs"  # created by: crescando certs init
+data_dir = "data"       # log and checkpoints; without it, rows are in memory only
+
+[routers]
+count = 3
+port = 7401             # first node; the others use the following ports
+
+[storages]
+count = 3
+port = 7421
+
+[supers]                # supervisors
+count = 3
+port = 7461
+
+[addresses]             # for several hosts, list every node
+# s1 = "10.0.0.1:7421"
+"""
+
+
+def add_to(commands: Any) -> None:
+    """Register the command."""
+    init = commands.add_parser("init", help="write a starter cluster file; never overwrites one")
+    init.add_argument("-f", "--file", type=Path, default=FILE, help=f"file to create (default: {FILE})")
+    init.set_defaults(run=_init)
+
+
+def _init(parsed: argparse.Namespace) -> int:
+    path: Path = parsed.file
+    try:
+        with path.open("x", encoding="utf-8") as stream:
+            stream.write(STARTER)
+    except FileExistsError:
+        raise SpecError(f"{path} already exists; edit it, or choose another file with -f") from None
+    except OSError as error:
+        raise SpecError(f"{path} cannot be written: {error.strerror}; choose another file with -f") from error
+    option = "" if path == FILE else f" -f {shlex.quote(str(path))}"
+    print(f"wrote {path}; start the cluster with:\n  crescando certs init\n  crescando up -d{option}")
+    return 0

@@ -1,0 +1,78 @@
+"""Whether a node has restored the redundancy that its restart removed, so that another may stop.
+
+The checks read only the node's own state and take no locks, so any thread may call them.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crescando.consensus.multipaxos.replica import Replica
+from crescando.nodes.inspection import lead_of
+from crescando.process import ProcessCore
+from crescando.roles.storage.core import Storage
+from crescando.roles.supervisor.core import Super
+from crescando.routing.ecast.router import Router
+from crescando.routing.rubberband.config import Rubberband
+from crescando.types import ProcessId
+
+ROUTERS_MIN = 3
+"""The smallest router group that survives the loss of a member."""
+
+NO_LEADER = "cannot reach a majority of the routers"
+
+
+def readiness_of(core: ProcessCore) -> str:
+    """Return why a running process is not ready, or an empty string."""
+    if isinstance(core, Router):
+        assert isinstance(core.broadcast, Replica)
+        return router_readiness(core.broadcast)
+    assert isinstance(core, Storage | Super)
+    if lead_of(core) is None:
+        return NO_LEADER
+    if not core.following.is_joined:
+        return "joining the cluster"
+    config = core.following.config
+    assert isinstance(config, Rubberband)
+    return member_readiness(core.me, config)
+
+
+def router_readiness(replica: Replica[Any]) -> str:
+    """Return why a router is not ready, or an empty string."""
+    me, group = replica.me, replica.memberships
+    members = group.newest.members
+    for member in members:
+        if member.node == me.node and member != me:
+            return f"waiting to replace {member} in the router group"
+    if me not in members:
+        # Only followers send a standby the group's size, and a group of one has none.
+        is_known = replica.is_informed or len(members) == 1
+        return "" if is_known and len(members) >= group.size else "joining the router group"
+    if replica.leader is None:
+        return NO_LEADER
+    if not group.is_settled(replica.learned):
+        return "the router group is changing"
+    if len(members) < min(group.size, ROUTERS_MIN):
+        return f"the router group has only {len(members)} of {group.size} members"
+    return ""
+
+
+def member_readiness(me: ProcessId, config: Rubberband) -> str:
+    """Return why a storage process or supervisor is not ready, or an empty string."""
+    peers = sorted(config.storages if me.role == "storage" else config.supers)
+    newest = {process.node: process for process in peers}
+    if me.role == "storage" and config.pending:
+        return f"{min(config.pending)} holds the last replica of a key range and is not responding"
+    for process in peers:
+        if process != newest[process.node]:
+            return f"waiting for the supervisors to expel {process}"
+    if me.role != "storage" or not config.failed:
+        return ""
+    ring, failed = config.ring, ", ".join(map(str, sorted(config.failed)))
+    if me not in ring.processes:
+        if config.failed.isdisjoint(config.target.processes) or me in config.target.processes:
+            return f"the rows of {failed} are being copied"
+        return f"waiting for automatic repair or 'crescando replace' to replace {failed}"
+    if any(len(config.storages.intersection(ring.owners(arc))) == 1 for arc in range(len(ring.arcs))):
+        return f"a key range has only one replica until {failed} is replaced"
+    return ""

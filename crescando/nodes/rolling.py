@@ -1,0 +1,159 @@
+"""Restart the nodes of a cluster one at a time, each only while the cluster can tolerate its loss."""
+
+from __future__ import annotations
+
+import time
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
+
+from crescando.errors import DeadlineError, SpecError
+from crescando.nodes.clusterfile import ClusterFile, Seat
+from crescando.nodes.health import Health
+from crescando.nodes.readiness import ROUTERS_MIN
+from crescando.types import ProcessId
+
+POLL_S = 0.25
+
+SETTLE_S = 10.0
+"""Wait before refusing an unhealthy cluster, which may only be electing a leader."""
+
+_ORDER = ("storage", "super", "router")
+
+
+def cluster_readiness(health: Health) -> str:
+    """Return why the cluster is not healthy with every node ready, or an empty string."""
+    for node in health.nodes:
+        if node.fault:
+            return f"{node.seat.node} {node.fault}"
+    for node in health.nodes:
+        if node.described is not None and node.described.readiness:
+            return f"{node.seat.node} is not ready: {node.described.readiness}"
+    if not health.is_well or health.config is None:
+        return health.problems[0].message if health.problems else "the cluster is unhealthy"
+    return "a ring change is in progress" if health.config.changes else ""
+
+
+def wait_for(
+    look: Callable[[], Health], timeout_s: float, obstacle: Callable[[Health], str] = cluster_readiness
+) -> tuple[Health, str]:
+    """Poll until there is no obstacle or the timeout expires; return the last state and its obstacle."""
+    deadline_s = time.monotonic() + timeout_s
+    while True:
+        health = look()
+        reason = obstacle(health)
+        if not reason or time.monotonic() >= deadline_s:
+            return health, reason
+        time.sleep(POLL_S)
+
+
+@dataclass(frozen=True, slots=True)
+class RollingRestart:
+    """A rolling restart.
+
+    Parameters
+    ----------
+    file : ClusterFile
+    look : callable
+        Polls every node.
+    restart : callable
+        Causes a node to stop and start again; need not wait for either.
+    replace : callable
+        Moves a ring position to a standby and waits for the move.
+    report : callable
+        Receives the new process of each node once the cluster is ready again.
+    timeout_s : float
+        Limit for each wait.
+    """
+
+    file: ClusterFile
+    look: Callable[[], Health]
+    restart: Callable[[Seat], object]
+    replace: Callable[[ProcessId], object]
+    report: Callable[[ProcessId], object]
+    timeout_s: float
+
+    def run(self, seats: Sequence[Seat] = ()) -> None:
+        """Restart the given nodes, or all running ones.
+
+        Raises
+        ------
+        SpecError
+            If a restart could lose data or stop the cluster.
+        DeadlineError
+            If a node does not become ready in time.
+        """
+        health, reason = wait_for(self.look, min(SETTLE_S, self.timeout_s))
+        if reason:
+            raise SpecError(f"refusing to restart: {reason}; retry when 'crescando status --wait' succeeds")
+        # The leader goes last, so that there is only one election.
+        lead = health.lead.node if health.lead else ""
+        remaining = sorted(
+            dict.fromkeys(seats or _processes(health)),
+            key=lambda seat: (_ORDER.index(seat.role), seat.node == lead),
+        )
+        while remaining:
+            for seat in remaining:
+                self._check(seat, health)
+            seat = remaining.pop(0)
+            try:
+                health = self._restart(seat, health)
+            except DeadlineError as error:
+                rest = " ".join(each.node for each in remaining) or "none"
+                raise DeadlineError(
+                    f"the rolling restart stopped at {seat.node}: {error}; nodes remaining: {rest}"
+                ) from error
+            self.report(_processes(health)[seat])
+
+    def _check(self, seat: Seat, health: Health) -> None:
+        process, config = _processes(health).get(seat), health.config
+        assert config is not None
+        routers = [
+            n.host.process
+            for n in health.nodes
+            if n.seat.role == "router" and n.host and not n.host.is_standby
+        ]
+        if process is None:
+            raise SpecError(f"{seat.node} is not running; start it with: crescando up --node {seat.node}")
+        if process in routers and len(routers) < ROUTERS_MIN:
+            problem = f"the routers would lose their majority; run at least {ROUTERS_MIN} routers"
+        elif process in config.ring.processes and config.ring.replication == 1 and not config.standbys:
+            problem = "it holds the only copy of its rows; add a standby storage node"
+        else:
+            return
+        instead = "stop and start the whole cluster" if self.file.data_dir else "use backup and restore"
+        raise SpecError(f"refusing to restart {seat.node}: {problem}, or {instead}")
+
+    def _restart(self, seat: Seat, health: Health) -> Health:
+        old, config = _processes(health)[seat], health.config
+        assert config is not None
+        is_on_ring = old in config.ring.processes
+
+        def not_back(now: Health) -> str:
+            return "it has not started again" if _processes(now).get(seat, old) == old else ""
+
+        def not_replaceable(now: Health) -> str:
+            is_vacant = now.config is not None and old in now.config.failed and now.config.standbys
+            return not_back(now) or ("" if is_vacant else f"{old} cannot be replaced yet")
+
+        if is_on_ring and config.ring.replication == 1:
+            # Unlike a handover on SIGTERM, a move that fails here leaves the node running.
+            self.replace(old)
+            self._wait(cluster_readiness)
+            is_on_ring = False
+        self.restart(seat)
+        if is_on_ring and self.file.spec.healing.action == "wait":
+            self._wait(not_replaceable)
+            self.replace(old)
+        return self._wait(lambda now: not_back(now) or cluster_readiness(now))
+
+    def _wait(self, obstacle: Callable[[Health], str]) -> Health:
+        health, reason = wait_for(self.look, self.timeout_s, obstacle)
+        if reason:
+            raise DeadlineError(f"{reason} after {self.timeout_s:g} s")
+        return health
+
+
+def _processes(health: Health) -> dict[Seat, ProcessId]:
+    return {
+        node.seat: node.host.process for node in health.nodes if node.host is not None and not node.is_removed
+    }
