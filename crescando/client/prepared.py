@@ -215,6 +215,8 @@ class PreparedStatement(Generic[H]):
         now = self._now
         catalog = self._desk.backend.catalog()
         if catalog is not now.catalog:
+            if self._table not in catalog:
+                self._desk.recheck_catalog()
             schema = self._desk.schema(self._table)
             if schema is now.origin.schema or schema == now.origin.schema:
                 now = msgspec.structs.replace(now, catalog=catalog)
@@ -267,7 +269,8 @@ def _request(origin: _Origin, params: Params) -> Request:
     template = origin.statement.template
     try:
         form, constants = form_of(template)
-        key = (origin.schema.id, origin.schema.version, form)
+        # By identity, since a new cluster reuses table ids; the cached plan keeps its schema alive.
+        key = (id(origin.schema), form)
         prepared = origin.desk.statement(key, lambda: origin.prepare(without_constants(template)))
         values = by_key(params)
         values.update(constants)

@@ -64,6 +64,7 @@ class Session:
 
     def __init__(self, backend: Backend, name: str = "default", timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
         self._desk = Desk(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
+        backend.timeout_s = self._desk.timeout_s
         self.name = name
 
     # Tables.

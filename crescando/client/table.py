@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import time
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -42,7 +43,7 @@ from crescando.client.execution.merge import count_answer, groups_answer, rows_a
 from crescando.client.prepared import SCHEMA_ERRORS, Build, PreparedStatement, Statement, submit_once
 from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, StatementError
-from crescando.protocol.requests import Explanation, Isolation
+from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError
 from crescando.schema import TableSchema
 
 RECHECK_S = 1.0
@@ -438,7 +439,12 @@ class Table:
             if not self._has_changed(known, timeout_s):
                 raise
             handle = self._read(build, params)
-        return handle.only_result(timeout_s)
+        began_s = time.monotonic()
+        try:
+            return handle.only_result(timeout_s)
+        except ReadInterruptedError:
+            left_s = (self._desk.timeout_s if timeout_s is None else timeout_s) - (time.monotonic() - began_s)
+            return self._read(build, params).only_result(max(0.0, left_s))
 
     def _has_changed(self, known: TableSchema | None, timeout_s: float | None) -> bool:
         desk = self._desk

@@ -269,8 +269,8 @@ def together(requests: Sequence[Request]) -> Request:
     ranges = first.ranges
     for other in others:
         ranges = unite(ranges, other.ranges)
-    then = tuple(Step(other.shape, other.parameters) for other in others)
-    return Request(first.shape, first.parameters, merge_neighbours(ranges), then=then)
+    then = tuple(Step(other.shape, other.parameters, other.schema) for other in others)
+    return Request(first.shape, first.parameters, merge_neighbours(ranges), then=then, schema=first.schema)
 
 
 def _rows_of(request: Request) -> int:

@@ -15,7 +15,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
@@ -25,6 +25,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.store import Store
 from crescando.cluster.closing import close_at_exit
 from crescando.composition.backend import LoopBackend
+from crescando.composition.reconnecting import ReconnectingBackend
 from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SessionRefusedError, SpecError
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import ANSWER_S, Asking
@@ -42,6 +43,7 @@ from crescando.protocol.discovery import (
 )
 from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.client.core import Client
+from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
 from crescando.routing.ecast.application import Application
 from crescando.routing.rubberband.config import Rubberband
@@ -55,6 +57,8 @@ from crescando.transport.sockets import SocketTransport
 from crescando.types import KeyRange, ProcessId
 
 logger = logging.getLogger(__name__)
+
+C = TypeVar("C", bound=Client)
 
 LOOK_AGAIN_S = 0.2
 """Pause before the addresses are tried again, while none answers."""
@@ -108,7 +112,7 @@ class RemoteCluster(Administration):
         super().__init__(self.connect, timeout_s=timeout_s)
         self.on_shutdown: Callable[[], object] | None = None
         self._entries = tuple(entries)
-        self._backends: dict[ProcessId, LoopBackend] = {}
+        self._backends: dict[object, LoopBackend] = {}
         self._nodes: list[ProcessId] = []
         self._book = AddressBook()
         self._refreshed_s = 0.0
@@ -116,6 +120,7 @@ class RemoteCluster(Administration):
         self._hosted: list[ProcessStatus] = []
         self._silent: set[str] = set()
         self._refreshing: asyncio.Task[bool] | None = None
+        self._search: asyncio.Task[Rubberband | None] | None = None
         clients = [each for each in credentials.certificate.identities if each.role == "client"]
         if len(clients) != 1:
             raise CredentialsError(
@@ -220,16 +225,31 @@ class RemoteCluster(Administration):
 
     # Sessions.
 
-    def connect(self, name: str) -> LoopBackend:
-        """Start a new client process and return its backend; ``name`` is only a label."""
-        me = self._next_process()
+    def connect(self, name: str, *, reconnects: bool = True) -> LoopBackend:
+        """Start a new session and return its backend; ``name`` is only a label.
+
+        With ``reconnects=False`` the session keeps one client identity and ends when that is expelled.
+        """
         if self._backends:
             # Much may have changed since the first one was started.
             with suppress(TimeoutError):
                 self._run(self._refresh()).result(REFRESH_S)
-        described = self._described
+        key = object()
+        ended = partial(self._session_ended, key)
+        backend = self._backends[key] = (
+            ReconnectingBackend(
+                partial(self._make_core, FencedClient), self._discover, self._loop, self._transport, ended
+            )
+            if reconnects
+            else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
+        )
+        backend.timeout_s = self._timeout_s
+        return backend
+
+    def _make_core(self, kind: type[C]) -> C:
+        me, described = self._next_process(), self._described
         config = Rubberband.decode(described.config)
-        core = Client(
+        return kind(
             me,
             multicast=Application(me, described.routers),
             storages=tuple(sorted(config.storages)),
@@ -238,12 +258,19 @@ class RemoteCluster(Administration):
             supers=tuple(sorted(config.supers)),
             limits=ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX),
         )
-        backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, me))
-        self._backends[me] = backend
-        return backend
 
-    def _session_ended(self, client: ProcessId) -> None:
-        self._backends.pop(client, None)
+    def _discover(self) -> asyncio.Task[Rubberband | None]:
+        """Look for a working router; all sessions share one search."""
+
+        async def search() -> Rubberband | None:
+            return Rubberband.decode(self._described.config) if await self._refresh() else None
+
+        if self._search is None or self._search.done():
+            self._search = self._loop.loop.create_task(search())
+        return self._search
+
+    def _session_ended(self, key: object) -> None:
+        self._backends.pop(key, None)
 
     # Administration.
 
@@ -397,8 +424,11 @@ class RemoteCluster(Administration):
             for host in (told.hosts if told is not None else ())
             if host.is_running
         }
-        for me, backend in list(self._backends.items()):
-            found[str(me)] = {"in_flight": backend.core.n_in_flight, "resubmitted": backend.core.resubmitted}
+        for backend in list(self._backends.values()):
+            found[str(backend.core.me)] = {
+                "in_flight": backend.core.n_in_flight,
+                "resubmitted": backend.core.resubmitted,
+            }
         return found
 
     # The end.
@@ -413,8 +443,9 @@ class RemoteCluster(Administration):
             backend.abandon("the store was closed before the operation completed")
 
         def stop() -> None:
-            if self._refreshing is not None:
-                self._refreshing.cancel()
+            for task in (self._refreshing, self._search):
+                if task is not None:
+                    task.cancel()
             self._asking.stop()
             self._transport.close()
 
@@ -471,7 +502,8 @@ def connect(
     Returns
     -------
     Store
-        The same interface as `crescando.open` returns. Closing it does not stop the cluster.
+        The same interface as `crescando.open` returns. Closing it does not stop the cluster. Its sessions
+        reconnect automatically after an expulsion or a restart of the cluster.
 
     Raises
     ------

@@ -20,6 +20,7 @@ from typing import Any, Protocol, TypeVar
 from crescando.client.futures.batch import Batch, Failed
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve, then
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.composition.client_queue import Submitted, Unsettled
 from crescando.engine.statement.shape import encode_parameters
 from crescando.errors import (
@@ -27,7 +28,9 @@ from crescando.errors import (
     ClosedError,
     DeadlineError,
     LoadGoneError,
+    NoQuorumError,
     OperationError,
+    RefusedError,
     UnknownTableError,
 )
 from crescando.process import Handle
@@ -89,9 +92,11 @@ class LoopBackend:
         self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
     ) -> None:
         self.core = core
+        self.timeout_s = TIMEOUT_S_DEFAULT
         self._ended = ended
         self._loop = loop
-        self._pump = Pump(core, transport, loop.agenda, after_turn=self._after_turn, stopped=self._stopped)
+        self._transport = transport
+        self._pump = self._pump_for(core)
         self._submitted = Submitted(loop, self._take, n_requests)
         self._operations = Unsettled()
         self._callbacks: dict[int, _Done] = {}
@@ -160,7 +165,7 @@ class LoopBackend:
         for asked in submitted:
             if isinstance(asked, Asked):
                 self._request_each(alone)
-                self.core.request_together(asked)
+                self._request(asked)
             else:
                 alone.append(asked)
         self._request_each(alone)
@@ -170,18 +175,20 @@ class LoopBackend:
         """Ask for what came alone, one behind the other, as for what came together; nothing is left."""
         if alone:
             tokens, requests = zip(*alone, strict=True)
-            self.core.request_together(Asked(tokens, requests))
+            self._request(Asked(tokens, requests))
             alone.clear()
+
+    def _request(self, asked: Asked) -> None:
+        self.core.request_together(asked)
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
         """Call off reads; see `Backend.cancel`."""
-
-        def call_off() -> None:
-            self.core.cancel([pending.number for pending in pendings])
-            self._pump.need_turn()
-
         with suppress(ClosedError):
-            self._submitted.hand_over(call_off)
+            self._submitted.hand_over(partial(self._cancel, [pending.number for pending in pendings]))
+
+    def _cancel(self, tokens: Sequence[int]) -> None:
+        self.core.cancel(tokens)
+        self._pump.need_turn()
 
     # Catalog.
 
@@ -234,7 +241,7 @@ class LoopBackend:
             if completion.error is not None:
                 fail(done, completion.error)
             else:
-                self._ask_catalog(done, check)
+                self._ask_catalog(_after_change(done), check)
 
         def start() -> None:
             token = self._call_back(decided)
@@ -248,10 +255,18 @@ class LoopBackend:
         """Ask until the catalog shows what it must."""
 
         def look(config: Rubberband, *, is_last: bool) -> bool:
-            self._tables = {table.name: table for table in config.tables}
+            self._set_catalog(config)
             return check(self._tables, is_last=is_last)
 
         self._ask_configuration(done, look)
+
+    def _set_catalog(self, config: Rubberband) -> None:
+        # An unchanged schema keeps its identity, by which plans are cached.
+        old = self._tables
+        self._tables = {new.name: old[new.name] if self._is_current(new) else new for new in config.tables}
+
+    def _is_current(self, schema: TableSchema | None) -> bool:
+        return schema is None or (known := self._tables.get(schema.name)) is schema or known == schema
 
     def _ask_configuration(self, done: Future[Any], check: Check[Rubberband], attempt: int = 1) -> None:
         """Ask until the configuration shows what it must: a router may still lag behind.
@@ -268,19 +283,22 @@ class LoopBackend:
                 again_s = self._loop.agenda.now_s() + CATALOG_RETRY_S
                 self._loop.agenda.call_at(again_s, lambda: self._ask_configuration(done, check, attempt + 1))
 
-        if not done.done():
+        def start() -> None:
             self.core.ask_config(self._call_back(answered))
             self._pump.need_turn()
+
+        if not done.done():
+            self._when_connected(start, done)
 
     # Atomic loads.
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
         """Order the beginning of an atomic load; see `Backend.begin_load`."""
         done: Future[tuple[LoadId, bool]] = Future()
-        numbers: list[int] = []
+        loads: list[LoadId] = []
 
         def known(config: Rubberband, *, is_last: bool) -> bool:
-            load = LoadId(self.core.me, numbers[0])
+            load = loads[-1]
             is_repeat = config.loads.is_repeat(begin.table, begin.job, begin.epoch)
             if is_repeat or config.loads.find(load) is not None:
                 resolve(done, (load, is_repeat))
@@ -298,10 +316,11 @@ class LoopBackend:
             body = BeginLoad(*(getattr(begin, name) for name in begin.__struct_fields__))
             number = self.core.configure(self._call_back(decided), encode_message(body))
             if number is not None:
-                numbers.append(number)
+                loads.append(LoadId(self.core.me, number))
             self._pump.need_turn()
 
-        self._in_loop(start, done)
+        schema = next((each for each in self._tables.values() if each.id == begin.table), None)
+        self._in_loop(self._for_table(schema, start, done), done)
         return done
 
     def renew_load(self, load: LoadId) -> Future[None]:
@@ -370,9 +389,9 @@ class LoopBackend:
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
         """Order a pin; see `Backend.pin`."""
-        numbers: list[int] = []
-        ordered = self.order(Pin(tables, lease_s), numbers.append)
-        return then(ordered, lambda _: PinId(self.core.me, numbers[0]))
+        pins: list[PinId] = []
+        ordered = self.order(Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number)))
+        return then(ordered, lambda _: pins[-1])
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:
         """Ask for the storage processes there are; see `Backend.holders`."""
@@ -405,13 +424,12 @@ class LoopBackend:
             Gives the message, by the number of the question.
         """
         done: Future[Any] = Future()
-
-        def start() -> None:
-            self.core.ask(self._call_back(_telling(done)), process, question)
-            self._pump.need_turn()
-
-        self._in_loop(start, done)
+        self._in_loop(partial(self._ask, process, question, done), done, needs_leader=False)
         return done
+
+    def _ask(self, process: ProcessId, question: Callable[[int], Any], done: Future[Any]) -> None:
+        self.core.ask(self._call_back(_telling(done)), process, question)
+        self._pump.need_turn()
 
     def read_replica(self, process: ProcessId, key_range: KeyRange, table: str) -> Future[ReadOutcome]:
         """Ask one replica for its rows of a range, all columns."""
@@ -419,7 +437,12 @@ class LoopBackend:
         if schema is None:
             raise UnknownTableError(table, tuple(self._tables))
         columns = tuple(column.id for column in schema.columns)
-        return self.ask(process, lambda number: ReadReplica(number, schema.id, key_range, columns))
+        done: Future[ReadOutcome] = Future()
+        start = partial(
+            self._ask, process, lambda number: ReadReplica(number, schema.id, key_range, columns), done
+        )
+        self._in_loop(self._for_table(schema, start, done), done)
+        return done
 
     def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
         """Ask every storage process that can be reached; see `Backend.explain`."""
@@ -446,7 +469,7 @@ class LoopBackend:
                 resolve(done, ())
             self._pump.need_turn()
 
-        self._in_loop(start, done)
+        self._in_loop(self._for_table(request.schema, start, done), done)
         return done
 
     # The end.
@@ -506,14 +529,28 @@ class LoopBackend:
 
     # In the loop's thread.
 
-    def _in_loop(self, start: Callable[[], None], done: Future[Any]) -> None:
+    def _pump_for(self, core: Client) -> Pump:
+        after_turn = partial(self._after_turn, core)
+        return Pump(core, self._transport, self._loop.agenda, after_turn=after_turn, stopped=self._stopped)
+
+    def _for_table(
+        self, schema: TableSchema | None, start: Callable[[], None], done: Future[Any]
+    ) -> Callable[[], None]:
+        """Guard a request that names a table by id against a catalog change while it waits."""
+        error = RefusedError("the table was dropped or recreated; retry")
+        return lambda: start() if self._is_current(schema) else fail(done, error)
+
+    def _when_connected(self, start: Callable[[], None], done: Future[Any]) -> None:
+        start()
+
+    def _in_loop(self, start: Callable[[], None], done: Future[Any], *, needs_leader: bool = True) -> None:
         with self._loop.lock:
             # Under the lock, so that what is taken here is seen by whoever ends the session.
             if self._closed:
                 raise ClosedError(self._closed)
             self._asked.add(done)
         done.add_done_callback(self._asked.discard)
-        self._submitted.hand_over(start)
+        self._submitted.hand_over(partial(self._when_connected, start, done) if needs_leader else start)
 
     def _call_back(self, callback: _Done) -> int:
         with self._loop.lock:
@@ -522,9 +559,9 @@ class LoopBackend:
         self._callbacks[token] = callback
         return token
 
-    def _after_turn(self) -> None:
+    def _after_turn(self, core: Client) -> None:
         told: list[Pending] = []
-        for each in self.core.take_told():
+        for each in core.take_told():
             if isinstance(each, Executed):
                 told += self._operations.settle(each)
             elif isinstance(each, Stable):
@@ -561,6 +598,22 @@ class LoopBackend:
         left.fail_all(error)
         for future in asked:
             fail(future, error)
+
+
+def _after_change(done: Future[Any]) -> Future[Any]:
+    """Return a future for the catalog lookup after a stable change; its failure does not undo the change."""
+
+    def failed(lookup: Future[Any]) -> None:
+        cause = lookup.exception()
+        error = (
+            NoQuorumError(cause.reason) if isinstance(cause, NoQuorumError) else OperationError(str(cause))
+        )
+        error.applied = "yes"
+        fail(done, error)
+
+    lookup: Future[Any] = Future()
+    lookup.add_done_callback(failed)
+    return lookup
 
 
 def _no_handle(_: Handle) -> None:

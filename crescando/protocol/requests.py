@@ -17,7 +17,9 @@ from crescando.engine.base import Explained
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.statement.shape import Column, Shape
 from crescando.engine.write_results import Count
+from crescando.errors import ReadLostError
 from crescando.protocol.result_block import Block, Piece
+from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 
 __all__ = [
@@ -33,6 +35,7 @@ __all__ = [
     "Piece",
     "ReadAtOnce",
     "ReadInParts",
+    "ReadInterruptedError",
     "ReadOutcome",
     "Request",
     "SchemaChanged",
@@ -128,6 +131,7 @@ class Step:
 
     shape: Shape
     parameters: tuple[Any, ...]
+    schema: TableSchema | None = None
 
 
 class Explanation(msgspec.Struct, frozen=True, array_like=True):
@@ -288,6 +292,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """Of such a step when it can be ordered: what its message says, instead of shape and parameters."""
     is_config: bool = False
     """Whether that is a configuration message."""
+    schema: TableSchema | None = None
+    """The table it was bound to. Not sent; the client checks it, since a new cluster reuses ids."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
@@ -309,6 +315,7 @@ class Alike(Sequence[Request]):
     parameters: list[tuple[Any, ...]]
     ranges: list[tuple[KeyRange, ...]]
     isolation: Isolation
+    schema: TableSchema | None = None
 
     def __len__(self) -> int:
         return len(self.parameters)
@@ -319,8 +326,14 @@ class Alike(Sequence[Request]):
     def __getitem__(self, place: slice) -> Alike: ...
     def __getitem__(self, place: int | slice) -> Request | Alike:
         if isinstance(place, slice):
-            return Alike(self.shape, self.parameters[place], self.ranges[place], self.isolation)
-        return Request(self.shape, self.parameters[place], self.ranges[place], self.isolation)
+            return Alike(self.shape, self.parameters[place], self.ranges[place], self.isolation, self.schema)
+        return Request(
+            self.shape, self.parameters[place], self.ranges[place], self.isolation, schema=self.schema
+        )
+
+
+class ReadInterruptedError(ReadLostError):
+    """The session lost its membership during the read. A blocking call retries it."""
 
 
 class SchemaChanged(Exception):  # noqa: N818  # A signal to prepare again, not an error.

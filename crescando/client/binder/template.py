@@ -271,7 +271,7 @@ class Prepared:
         """
         plan, parameters = self._fill(params)
         ranges = plan.everywhere or plan.reach.ranges((parameters,))[0]
-        request = Request(plan.shape, parameters, ranges, self._isolation)
+        request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
         if plan.may_be_long and not are_short(parameters):
             checked_size(request, self._bytes_max)
         return request
@@ -291,7 +291,7 @@ class Prepared:
             return list(chain.from_iterable(runs))
         parameters = list(chain.from_iterable([run.parameters for run in runs]))
         ranges = list(chain.from_iterable([run.ranges for run in runs]))
-        return Alike(runs[0].shape, parameters, ranges, self._isolation)
+        return Alike(runs[0].shape, parameters, ranges, self._isolation, self.schema)
 
     def _stretch(self, params_list: Sequence[Params]) -> list[Alike]:
         quick = self._fill_alike(params_list)
@@ -310,7 +310,7 @@ class Prepared:
         self, plan: Plan, parameters: list[tuple[Any, ...]], columns: Sequence[Sequence[Any]]
     ) -> Alike:
         """Give operations of one plan, whose ring ranges are asked for together."""
-        alike = Alike(plan.shape, parameters, plan.reach.ranges(parameters), self._isolation)
+        alike = Alike(plan.shape, parameters, plan.reach.ranges(parameters), self._isolation, self.schema)
         if plan.may_be_long and not are_all_short(columns):
             for request in alike:
                 checked_size(request, self._bytes_max)

@@ -312,7 +312,9 @@ class Load:
                 end = LoadEnd(kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged)
                 pending = self._pendings[kind] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
-                self._desk.backend.submit(Request(shape, (), (FULL_RING,), load=end), pending)
+                self._desk.backend.submit(
+                    Request(shape, (), (FULL_RING,), load=end, schema=self._schema), pending
+                )
             return pending
 
 
@@ -486,7 +488,9 @@ class StagedPart:
             chunk.payload,
         )
         shape, pending = Shape(Kind.UPDATE, ticket.table_id, ticket.version), Pending()
-        self._desk.backend.submit(Request(shape, (), chunk.ranges, load=staged), pending)
+        self._desk.backend.submit(
+            Request(shape, (), chunk.ranges, load=staged, schema=self._chunks.schema), pending
+        )
         self._digests.append(digest)
         self._n_rows += chunk.n_rows
         self._open.append((len(chunk.payload), pending))

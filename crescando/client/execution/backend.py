@@ -20,6 +20,9 @@ class Backend(Protocol):
     Every method is thread-safe and none blocks; waiting is the caller's.
     """
 
+    timeout_s: float
+    """How long unsent work waits for a lost connection."""
+
     @property
     def in_flight(self) -> int:
         """How many data operations are submitted and have no outcome."""

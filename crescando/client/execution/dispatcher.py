@@ -342,7 +342,8 @@ class Flight:
         try:
             self._desk.backend.refresh_catalog().add_done_callback(self._on_catalog)
         except Exception as error:  # noqa: BLE001  # Whoever waits is told, whatever it was.
-            second.set_exception(error)
+            refusal = self.pending.exception() if self.pending.done() else None
+            second.set_exception(refusal if isinstance(refusal, RefusedError) else error)
         return second
 
     def _on_catalog(self, refreshed: Future[Catalog]) -> None:

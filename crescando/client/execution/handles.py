@@ -6,8 +6,9 @@ is *stable* once every live replica has received it, and has a *result* once exe
 
 from __future__ import annotations
 
+import copy
 import time
-from collections.abc import Callable, Generator, Sequence
+from collections.abc import Callable, Generator, Iterable, Sequence
 from concurrent.futures import Future
 from typing import Any, Generic, TypeVar
 
@@ -19,7 +20,7 @@ from crescando.client.execution.unread import failure
 from crescando.client.futures.eventloop import waits_here
 from crescando.client.futures.waiting import Awaited, Steps, checked_timeout, passed, wait, wait_async
 from crescando.engine.statement.shape import Returned
-from crescando.errors import DeadlineError, RowsRejectedError
+from crescando.errors import DeadlineError, MemoryFullError, OperationError, RowsRejectedError
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.schema import TableSchema
 
@@ -299,14 +300,15 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
             return None
 
     def _result_steps(self) -> Steps[WriteResult]:
-        outcomes: list[WriteOutcome] = []
-        for flight in self._flights:
-            outcomes.append((yield from flight.outcome_steps()))
+        outcomes: list[WriteOutcome] = yield from _all_parts(each.outcome_steps() for each in self._flights)
         return summarise(self._schema, outcomes, self._returning)
 
     def _stable_steps(self) -> Steps[None]:
-        for flight in self._flights:
-            yield from flight.stable_steps()
+        try:
+            yield from _all_parts(each.stable_steps() for each in self._flights)
+        except MemoryFullError:
+            yield from self._result_steps()  # Raises it with the rows that other parts wrote.
+            raise
 
     def _name(self) -> str:
         first = self._flights[0].number
@@ -412,6 +414,31 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
         """Like `result`, but awaitable."""
         return _each_checked(await super().wait(timeout_s), check)
+
+
+def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
+    """Wait for every operation of a write; raise the first error, with the `applied` of the whole."""
+    results: list[V] = []
+    errors: list[OperationError] = []
+    for steps in parts:
+        try:
+            results.append((yield from steps))
+        except OperationError as error:
+            errors.append(error)
+    if not errors:
+        return results
+    effects = {each.applied for each in errors} | ({"yes"} if results else set())
+    if len(effects) == 1:
+        raise errors[0]
+    # Other operations may share the error object.
+    whole = copy.copy(min(errors, key=lambda each: (each.applied != "unknown", each.applied == "yes")))
+    if isinstance(whole, MemoryFullError):
+        written = (each for each in results if isinstance(each, WriteOutcome))
+        whole = MemoryFullError(
+            whole.reason, sum(count.affected for each in written for count in each.counts)
+        )
+    whole.applied = "unknown" if "unknown" in effects else "partial"
+    raise whole
 
 
 def _checked(result: WriteResult, check: bool) -> WriteResult:

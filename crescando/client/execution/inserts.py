@@ -55,7 +55,7 @@ def load_requests(
     shape, positions = _bound(kind, schema, intake, returning)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(intake.columns)
     if n_rows <= ROWS_MAX and n_bytes <= bytes_max:
-        yield Request(shape, intake.columns, ranges_of_positions(positions))
+        yield Request(shape, intake.columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PIECE_BYTES, bytes_max) * n_rows // n_bytes))
     part_of = _parts_along_ring(positions, rows_max)
@@ -63,7 +63,7 @@ def load_requests(
         dealt = Deal.some(part_of, first, PARTS)
         taken = [deal(column, dealt) for column in intake.columns]
         for parameters, rows in zip(zip(*taken, strict=True), dealt.parts(), strict=True):
-            yield from _fitting(shape, parameters, positions[rows], bytes_max)
+            yield from _fitting(schema, shape, parameters, positions[rows], bytes_max)
 
 
 def _bound(
@@ -82,17 +82,21 @@ def _bound(
 
 
 def _fitting(
-    shape: Shape, columns: tuple[Column, ...], positions: NDArray[np.uint64], bytes_max: int
+    schema: TableSchema,
+    shape: Shape,
+    columns: tuple[Column, ...],
+    positions: NDArray[np.uint64],
+    bytes_max: int,
 ) -> Iterator[Request]:
     """Give rows as one request, or as several if some are much longer than others."""
     n_rows = len(positions)
     if n_rows == 1 or bytes_of_all(columns) <= bytes_max:
-        yield checked_size(Request(shape, columns, ranges_of_positions(positions)), bytes_max)
+        yield checked_size(Request(shape, columns, ranges_of_positions(positions), schema=schema), bytes_max)
         return
     rows = np.arange(n_rows)
     for half in (rows[: n_rows // 2], rows[n_rows // 2 :]):
         yield from _fitting(
-            shape, tuple(take(column, half) for column in columns), positions[half], bytes_max
+            schema, shape, tuple(take(column, half) for column in columns), positions[half], bytes_max
         )
 
 
@@ -144,4 +148,4 @@ def load_again(
         if old.type is not new.type:
             raise TypeMismatchError(f"column {old.name!r} changed from {old.type.value} to {new.type.value}")
     shape, positions = _bound(kind, schema, Intake(len(columns[0]), renewed, columns), returning)
-    return Request(shape, columns, ranges_of_positions(positions))
+    return Request(shape, columns, ranges_of_positions(positions), schema=schema)

@@ -39,6 +39,10 @@ class Configurations:
         asked, self.asked = self.asked, []
         return asked
 
+    def take_above(self, last: int) -> list[tuple[int, int]]:
+        """Remove the messages numbered above `last`; return their numbers and tokens."""
+        return [(number, self._tokens.pop(number)) for number in list(self._tokens) if number > last]
+
     def settle(self, upto: int, excepted: Mapping[int, NotStable]) -> list[Completion]:
         """Learn what is stable, and what was refused; gives what ends with that."""
         completions = []

@@ -29,6 +29,7 @@ from crescando.errors import (
     ReadCancelledError,
     ReadLostError,
     RefusedError,
+    refusal_error,
 )
 from crescando.process import Output, earliest
 from crescando.protocol.loads import Brought, Lack, StagedTold
@@ -453,7 +454,7 @@ class Client:
             if operation is None or operation.is_stable:
                 continue
             if exception.verdict == Verdict.REFUSED.value:
-                self._fail(operation, RefusedError(exception.reason))
+                self._fail(operation, refusal_error(exception.reason))
             elif operation.is_read:
                 lost.append(operation)
             else:

@@ -111,6 +111,11 @@ class QuorumWatch:
         return self.is_lost
 
     @property
+    def is_connected(self) -> bool:
+        """Whether any router is connected."""
+        return bool(self._says_there)
+
+    @property
     def _look_s(self) -> float:
         """How often to look while silence is counted."""
         return self.silence_s / 4

@@ -129,6 +129,14 @@ class Requests:
         self._n_waiting = 0
         return tokens
 
+    def take_all(self) -> list[Waiting]:
+        """Remove and return the waiting requests, in order."""
+        taken = [
+            one for asked in self._waiting for one in (asked.each() if isinstance(asked, Asked) else (asked,))
+        ]
+        self.clear()
+        return taken
+
     def call_off(self, tokens: Set[int]) -> list[int]:
         """Forget the reads among some operations, if they wait still; gives what the user calls them."""
         unsent: list[int] = []

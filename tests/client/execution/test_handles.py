@@ -17,12 +17,13 @@ from crescando.client.table import Table
 from crescando.errors import (
     DeadlineError,
     LostError,
+    NoQuorumError,
     ReadLostError,
     RefusedError,
     TypeMismatchError,
     UnknownTableError,
 )
-from crescando.protocol.requests import SchemaChanged
+from crescando.protocol.requests import ReadInterruptedError, SchemaChanged
 from crescando.schema import ColumnDef, DataType, TableSchema
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
@@ -298,4 +299,39 @@ def test_an_interrupt_ends_the_wait_only(flights: Table, backend: EngineBackend)
 
     backend.release()
     assert handle.result().affected == 1
+    assert flights.count() == 1
+
+
+def fail_next(monkeypatch, backend, errors):
+    """Fail the next operations with these errors; None lets one through."""
+    send, left = backend._send, iter(errors)
+
+    def scripted(request, pending):
+        error = next(left, None)
+        send(request, pending) if error is None else pending.set_exception(error)
+
+    monkeypatch.setattr(backend, "_send", scripted)
+
+
+@pytest.mark.parametrize(
+    ("parts", "whole"),
+    [
+        ((None, "no"), "partial"),
+        (("no", None), "partial"),
+        (("no", "unknown"), "unknown"),
+        (("no", "no"), "no"),
+    ],
+)
+def test_a_split_insert_reports_the_effect_of_all_its_parts(flights, backend, monkeypatch, parts, whole):
+    fail_next(monkeypatch, backend, [each and NoQuorumError("down", each) for each in parts])
+    handle = flights.insert({"id": list(range(10_000))})
+    for wait in (handle.result, handle.stable):
+        with pytest.raises(NoQuorumError) as raised:
+            wait()
+        assert raised.value.applied == whole
+
+
+def test_a_blocking_read_is_retried_after_a_reconnection(flights, backend, monkeypatch):
+    flights.insert({"id": 1}).result()
+    fail_next(monkeypatch, backend, [ReadInterruptedError("expelled")])
     assert flights.count() == 1

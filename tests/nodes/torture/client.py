@@ -54,7 +54,8 @@ class Load:
         self._seen = -1
         self._n_open = 0
         self._lock = threading.Lock()
-        self._backend: LoopBackend = cluster.default
+        # The history names each operation by its client identity and message number.
+        self._backend: LoopBackend = cluster.connect("first", reconnects=False)
         schema = self._backend.refresh_catalog().result(LAST_S)[SCHEMA.name]
         self._workload = Workload(schema)
         self._by_token: dict[int, Asked] = {}
@@ -67,7 +68,7 @@ class Load:
     def burst(self) -> None:
         """Ask for some operations, as a client anew if this one was declared failed."""
         if self._backend.is_over:
-            self._backend = self._cluster.connect("anew")
+            self._backend = self._cluster.connect("anew", reconnects=False)
             self._by_token, self._seen = {}, -1
         if self._n_open > OPEN_MAX:
             return

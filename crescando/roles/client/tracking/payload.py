@@ -31,7 +31,7 @@ from crescando.protocol.loads import ORDERED_CHUNK
 from crescando.protocol.requests import Alike, Request
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run
 from crescando.roles.client.tracking.records import Asked, Waiting
-from crescando.routing.batch import FEW, I64, U32, U64, Submission, offsets_of
+from crescando.routing.batch import FEW, GROWS, I64, U32, U64, Submission, offsets_of
 from crescando.types import MessageKind, ProcessId, Scope
 
 _READ = Kind.READ
@@ -98,6 +98,7 @@ class Packing:
         self._payloads: list[bytes] = []
         self._lengths: list[int] = []
         self._shape_bytes = 0
+        self._may_grow = False
         n_bytes = 0
         while waiting and len(self) < n_max and n_bytes + self._shape_bytes < bytes_max:
             front = waiting[0]
@@ -136,6 +137,7 @@ class Packing:
             payload, kind, table = request.order, _CONFIG_MESSAGE, -1
         elif request.order:
             payload, kind = encode_call(ORDERED_CHUNK, request.order), _WRITE_MESSAGE
+            self._may_grow = True
         else:
             then = tuple(
                 Call(self._code(step.shape), encode_parameters(step.shape, step.parameters))
@@ -266,7 +268,7 @@ class Packing:
             first=first,
             kind=np.frombuffer(bytes(self._kinds), np.uint8),
             table=np.array(self._tables, np.int64),
-            replica_offset=offsets.take(n),
+            replica_offset=offsets.take(n) | self._growth_flags() if self._may_grow else offsets.take(n),
             range_offsets=range_offsets,
             range_low=low,
             range_high=high,
@@ -276,12 +278,27 @@ class Packing:
             acknowledged=acknowledged,
         )
 
+    def _growth_flags(self) -> U32:
+        """Return `GROWS` for each request that may add data, and 0 for the others."""
+        by_shape = {key: GROWS * shape.may_grow for key, (_, shape) in self._codes.items()}
+
+        def flag(request: Request) -> int:
+            if request.then:
+                return max(by_shape[id(request.shape)], *(by_shape[id(step.shape)] for step in request.then))
+            return GROWS if request.order else by_shape[id(request.shape)]
+
+        flags: list[int] = []
+        for part in self._requests:
+            flags += [by_shape[id(part.shape)]] * len(part) if isinstance(part, Alike) else map(flag, part)
+        return np.array(flags, np.uint32)
+
     def _code(self, shape: Shape) -> int:
         """Give the number of a shape in this submission."""
         known = self._codes.get(id(shape))
         if known is None:
             # The shape is kept with its number, lest another take over its identity.
             encoded = shape.encode()
+            self._may_grow |= shape.may_grow
             if encoded not in self._shapes:
                 self._shape_bytes += len(encoded)
             known = self._shapes.setdefault(encoded, len(self._shapes)), shape

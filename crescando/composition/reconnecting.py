@@ -1,0 +1,341 @@
+"""A session that outlives its client process: after an expulsion or a restart it joins as a new one.
+
+Work is held here, in order, while there is no leader to send it to, so it is known to be unsent. Work that
+may be in a log is never sent again. The held work is only accessed in the loop's thread.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections import deque
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from dataclasses import dataclass
+from functools import partial
+from typing import Any
+
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import fail
+from crescando.composition.backend import CATALOG_RETRY_S, LoopBackend
+from crescando.engine.statement.shape import Kind
+from crescando.errors import (
+    ClosedError,
+    DeadlineError,
+    LoadGoneError,
+    NoQuorumError,
+    ReadCancelledError,
+    RefusedError,
+)
+from crescando.protocol.requests import LOAD_REPEAT, Alike, LoadBegin, LoadEnd, Request, SchemaChanged
+from crescando.roles.client.fenced import FencedClient
+from crescando.roles.client.tracking.records import Asked, Completion
+from crescando.routing.rubberband.config import Rubberband
+from crescando.runtime.loop import LoopThread
+from crescando.runtime.pump import Pump
+from crescando.transport.base import Transport
+from crescando.types import NO_POSITION, LoadId
+
+logger = logging.getLogger(__name__)
+
+TICK_S = 0.1
+"""Interval at which a disconnected session checks deadlines and looks for the cluster."""
+
+HOLD_S_MIN = 5.0
+"""Work is held at least this long, so that a short session timeout does not fail it during an election."""
+
+ABSENCES_DISOWNED, ABSENCES = 5, 40
+"""Consecutive configurations without this client after which it is replaced. Unless a leader has disowned
+it, it first gets time to reach a router, which reports exact outcomes if it was only expelled."""
+
+LOADS_MAX = 4096
+
+
+@dataclass(slots=True)
+class _Control:
+    """A request other than a data operation."""
+
+    start: Callable[[], None]
+    done: Future[Any]
+
+
+_Work = Asked | _Control
+
+
+class ReconnectingBackend(LoopBackend):
+    """A `LoopBackend` that replaces its client process when the cluster no longer knows it.
+
+    Parameters
+    ----------
+    make_core : callable
+        Returns a client with a new identity, for the cluster as last discovered.
+    discover : callable
+        Starts a search for a working router; the result is its configuration, or None.
+    """
+
+    core: FencedClient
+
+    def __init__(
+        self,
+        make_core: Callable[[], FencedClient],
+        discover: Callable[[], asyncio.Future[Rubberband | None]],
+        loop: LoopThread,
+        transport: Transport,
+        ended: Callable[[], None],
+    ) -> None:
+        self._make_core, self._discover = make_core, discover
+        self._held: deque[tuple[float, _Work]] = deque()
+        self._draining: dict[FencedClient, Pump] = {}
+        self._controls: dict[int, _Control] = {}
+        self._starting: _Control | None = None
+        self._loads: dict[LoadId, bool] = {}
+        """The loads that this session has used, and whether each had ended when it last rejoined."""
+        self._rejoined: Rubberband | None = None
+        self._is_successor = self._is_ticking = self._is_searching = False
+        self._absences = self._join_token = 0
+        super().__init__(make_core(), loop, transport, ended)
+        loop.hand_over(partial(self._await_join, self.core))
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the session is closed."""
+        return bool(self._closed)
+
+    @property
+    def _is_connected(self) -> bool:
+        core = self.core
+        return core.is_joined and core.multicast.lead is not None and not core.is_over
+
+    @property
+    def _reaches_replicas(self) -> bool:
+        core = self.core
+        return core.is_joined and bool(core.reachable) and not (core.is_over or core.is_disowned)
+
+    # Holding and sending.
+
+    def _request(self, asked: Asked) -> None:
+        # Basic reads need no leader.
+        if not self._held and (
+            self._is_connected
+            or (self._reaches_replicas and all(each.isolation == "basic" for each in asked.requests))
+        ):
+            self._send(asked)
+        else:
+            self._hold(asked)
+
+    def _when_connected(self, start: Callable[[], None], done: Future[Any]) -> None:
+        (self._send if self._is_connected and not self._held else self._hold)(_Control(start, done))
+
+    def _hold(self, work: _Work) -> None:
+        self._held.append((self._deadline_s(), work))
+        self._pump.need_turn()
+
+    def _deadline_s(self) -> float:
+        # Slightly early, so that a wait with the default timeout reports "no" rather than "unknown".
+        return self._loop.agenda.now_s() + max(HOLD_S_MIN, self.timeout_s - 3 * TICK_S)
+
+    def _send(self, work: _Work) -> None:
+        if isinstance(work, _Control):
+            self._starting = work
+            work.start()
+            self._starting = None
+            return
+        requests = work.requests
+        if self._is_successor and any(
+            map(self._fault, requests[:1] if isinstance(requests, Alike) else requests)
+        ):
+            for token, request in work.each():
+                if fault := self._fault(request):
+                    self._reject(Asked((token,), (request,)), fault)
+                else:
+                    self.core.request(token, request)
+        else:
+            self.core.request_together(work)
+
+    def _fault(self, request: Request) -> Exception | None:
+        """Return why a request that may predate a restart must not be sent."""
+        step, config = request.load, self._rejoined
+        if step is not None and config is not None and self._loads.get(step.load):
+            is_committed = isinstance(step, LoadEnd) and config.loads.is_repeat(
+                step.table, step.job, step.epoch
+            )
+            if is_committed and self._is_current(request.schema):
+                return RefusedError(LOAD_REPEAT)
+            return LoadGoneError(
+                "the cluster restarted, or the load ended, while the session was disconnected"
+            )
+        if self._is_current(request.schema) and all(self._is_current(each.schema) for each in request.then):
+            return None
+        return (SchemaChanged if step is None else LoadGoneError)("the table was dropped or recreated")
+
+    def _reject(self, work: _Work, error: Exception) -> None:
+        if isinstance(work, _Control):
+            fail(work.done, error)
+        else:
+            Pending.tell_all([each for token in work.tokens for each in self._operations.fail(token, error)])
+
+    def _take_held(self) -> list[_Work]:
+        held, self._held = self._held, deque()
+        return [work for _, work in held]
+
+    def _cancel(self, tokens: Sequence[int]) -> None:
+        held, self._held = self._held, deque()
+        for deadline_s, work in held:
+            if isinstance(work, _Control) or not any(token in work.tokens for token in tokens):
+                self._held.append((deadline_s, work))
+                continue
+            for token, request in work.each():
+                one = Asked((token,), (request,))
+                if token in tokens and request.shape.kind is Kind.READ:
+                    self._reject(one, ReadCancelledError("the read was cancelled"))
+                else:
+                    self._held.append((deadline_s, one))
+        for core, pump in self._draining.items():
+            core.cancel(tokens)
+            pump.need_turn()
+        super()._cancel(tokens)
+
+    def _call_back(self, callback: Callable[[Completion], None]) -> int:
+        token = super()._call_back(callback)
+        if self._starting is not None:
+            self._controls[token] = self._starting
+        return token
+
+    def _complete(self, completion: Completion) -> list[Pending]:
+        self._controls.pop(completion.token, None)
+        return super()._complete(completion)
+
+    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+        """Begin a load; see `Backend.begin_load`."""
+        begun = super().begin_load(begin)
+        begun.add_done_callback(lambda _: None if begun.exception() else self._watch_load(begun.result()[0]))
+        return begun
+
+    def renew_load(self, load: LoadId) -> Future[None]:
+        """Renew a load, as every session does before it stages rows; see `Backend.renew_load`."""
+        self._watch_load(load)
+        return super().renew_load(load)
+
+    def _watch_load(self, load: LoadId) -> None:
+        """Check at each reconnection whether a load is still open."""
+        with self._loop.lock:
+            self._loads.setdefault(load, False)
+            if len(self._loads) > LOADS_MAX:
+                del self._loads[next(iter(self._loads))]
+
+    # Replacing the client process.
+
+    def _after_turn(self, core: Any) -> None:
+        if core.is_over:
+            self._hold_unsent(core)
+        super()._after_turn(core)
+        if core is not self.core:
+            if core.is_idle:
+                core.end("the session has reconnected")
+                super()._after_turn(core)
+                self._draining.pop(core).stop()
+        elif self._is_connected:
+            self._absences = 0
+            if self._held:
+                for work in self._take_held():
+                    self._send(work)
+                self._pump.need_turn()
+        else:
+            if self._held and (error := core.quorum_error(if_unreachable=bool(self._closed))):
+                for work in self._take_held():
+                    self._reject(work, error)
+            if not self._is_ticking:
+                self._is_ticking = True
+                self._loop.loop.call_later(TICK_S, self._tick)
+
+    def _hold_unsent(self, core: FencedClient) -> None:
+        deadline_s = self._held[0][0] if self._held else self._deadline_s()
+        for token, request in reversed(core.take_unsent()):
+            if request is not None:
+                self._held.appendleft((deadline_s, Asked((token,), (request,))))
+            elif token in self._controls:
+                del self._callbacks[token]
+                self._held.appendleft((deadline_s, self._controls.pop(token)))
+            else:
+                self._complete(Completion(token, error=RefusedError("the session was disconnected")))
+
+    def _tick(self) -> None:
+        self._is_ticking = False
+        if self._is_connected or not self._pump.is_running:
+            return
+        while self._held and self._held[0][0] <= self._loop.agenda.now_s():
+            error = NoQuorumError("the session could not reach the cluster within its timeout", "no")
+            self._reject(self._held.popleft()[1], error)
+        if not self._is_searching and (self.core.is_over or self.core.multicast.lead is None):
+            self._is_searching = True
+            self._discover().add_done_callback(self._on_discovered)
+        self._pump.need_turn()
+
+    def _on_discovered(self, found: asyncio.Future[Rubberband | None]) -> None:
+        self._is_searching = False
+        if found.cancelled() or not self._pump.is_running or (self._closed and not self._has_work()):
+            return
+        config, core = found.result(), self.core
+        if config is None or not (
+            core.is_over or (core.multicast.lead is None and not config.is_member(core.me))
+        ):
+            self._absences = 0
+            return
+        if not core.is_over:
+            self._absences += 1
+            if self._absences < (ABSENCES_DISOWNED if core.is_disowned else ABSENCES):
+                return
+            core.end("the cluster has restarted or no longer knows this session")
+        # An expelled client can still collect the outcomes of what it got into the log.
+        self._draining[core] = self._pump
+        self._absences, self._is_successor = 0, True
+        self.core = self._make_core()
+        self._pump = self._pump_for(self.core)
+        self._pump.start()
+        self._after_turn(core)
+        self._await_join(self.core)
+
+    def _await_join(self, core: FencedClient, pause_s: float = CATALOG_RETRY_S / 8) -> None:
+        """Poll the configuration: the join is not acknowledged while any key range is unavailable."""
+
+        def answered(completion: Completion) -> None:
+            state = completion.outcome
+            config = None if state is None else Rubberband.decode(state.config)
+            if config is None or not config.is_member(core.me):
+                self._loop.loop.call_later(pause_s, self._await_join, core, min(2 * pause_s, TICK_S))
+                return
+            core.confirm_join(state.position if self._is_successor else NO_POSITION)
+            if self._is_successor:
+                logger.info("the session has reconnected as %s", core.me)
+                self._rejoined = config
+                self._set_catalog(config)
+                with self._loop.lock:
+                    self._loads = {load: config.loads.find(load) is None for load in self._loads}
+
+        if not core.is_over and self._pump.is_running:
+            self._join_token = self._call_back(answered)
+            core.ask_config(self._join_token)
+            self._pump.need_turn()
+
+    # The end.
+
+    def _has_work(self) -> bool:
+        return bool(self._operations or self._held) or len(self._callbacks) > (
+            self._join_token in self._callbacks
+        )
+
+    def abandon(self, reason: str) -> None:
+        """End at once; held work is known to have had no effect."""
+
+        def stop() -> None:
+            for pump in (self._pump, *self._draining.values()):
+                pump.stop()
+            for work in self._take_held():
+                self._reject(work, RefusedError(f"not sent: {reason}"))
+
+        with self._loop.lock:
+            self._closed = self._closed or "the session is closed"
+        with suppress(ClosedError, DeadlineError):
+            self._loop.call(stop)
+        super().abandon(reason)

@@ -1,0 +1,107 @@
+"""A client that stays within one run of a cluster, and returns what a successor may send.
+
+A restarted cluster reuses addresses, process names and ballots, but knows no earlier client. So a client
+that has joined never follows a leader without a record of it, and cannot retransmit into another run.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from crescando.errors import CountUnknownError, NoQuorumError, RefusedError
+from crescando.protocol.requests import ReadInterruptedError, Request
+from crescando.roles.client.core import Client
+from crescando.routing.base import ExpelledEvent
+from crescando.routing.ecast.messages import Welcome
+from crescando.types import ProcessId
+
+Unsent = tuple[int, Request | None]
+"""The token of work that has had no effect, and its request if it is a data operation."""
+
+
+class FencedClient(Client):
+    """A `Client` that must be given no operation before `confirm_join`.
+
+    Attributes
+    ----------
+    is_joined : bool
+        Whether its join is known to be in the log.
+    is_disowned : bool
+        Whether the last leader had no record of it.
+    """
+
+    def __init__(self, me: ProcessId, **arguments: Any) -> None:
+        super().__init__(me, **arguments)
+        self.is_joined = False
+        self.is_disowned = False
+        self._unsent: list[Unsent] = []
+
+    @property
+    def is_idle(self) -> bool:
+        """Whether no operation or configuration message awaits its outcome."""
+        return not (self.n_in_flight or self._configurations)
+
+    def quorum_error(self, *, if_unreachable: bool) -> NoQuorumError | None:
+        """Return the error for a lost quorum; with no router connected, only if `if_unreachable`."""
+        return self._watch.hopeless if if_unreachable or self._watch.is_connected else None
+
+    def confirm_join(self, seen: int) -> None:
+        """Record that the join is in the log; no read will see a state before position `seen`."""
+        self.is_joined = True
+        self._seen = max(self._seen, seen)
+
+    def take_unsent(self) -> list[Unsent]:
+        """Return, in submission order, the work that this client gave up without an outcome."""
+        unsent, self._unsent = self._unsent, []
+        return unsent
+
+    def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
+        if type(message) is Welcome and message.is_leader:
+            self.is_disowned = not message.learned and (self.is_joined or self.multicast.acknowledged > 0)
+            if self.is_disowned:
+                # A new leader may only be catching up; the next connection asks again.
+                self._out.reset.append(peer)
+                self.multicast.on_disconnected(peer, now_s)
+                return
+        super().on_message(peer, message, now_s)
+
+    def end(self, reason: str) -> None:
+        """Complete everything with what is known now."""
+        self._closed = reason
+        self._release(reason)
+        for operation in list(self._operations.values()):
+            if operation.is_read:
+                self._fail(operation, ReadInterruptedError(f"{reason}; retry the read"))
+            elif operation.is_stable:
+                self._fail(operation, CountUnknownError(reason))
+        self._fail_unstable(reason, self.multicast.next_number)
+        for peer in (*self.reachable, *self.supers):
+            self._completions += self._replicas.end(peer, "disconnected before responding")
+
+    def _on_expelled(self, event: ExpelledEvent, now_s: float) -> None:
+        # Unless the routers have forgotten this client, nothing above `learned` ever enters the log.
+        if event.learned >= max(1, self.multicast.acknowledged):
+            void: dict[int, Unsent] = {
+                number: (token, None) for number, token in self._configurations.take_above(event.learned)
+            }
+            for number in [each for each in self._operations if each > event.learned]:
+                operation = self._operations[number]
+                if operation.request.load is None:
+                    void[number] = operation.token, operation.request
+                    del self._operations[number]
+            self._unsent += [void[number] for number in sorted(void)]
+        self._release("the session was expelled from the cluster")
+        super()._on_expelled(event, now_s)
+
+    def _release(self, reason: str) -> None:
+        """Give up everything that has no message number."""
+        load_steps = self._beside.take_all()
+        for token, request in self._requests.take_all():
+            if request.load is None:
+                self._unsent.append((token, request))
+            else:
+                load_steps.append(token)
+        self._unsent += [(token, None) for token in self._configurations.take_asked()]
+        # Their bytes were uploaded under this client's name.
+        self._end_unsent(load_steps, RefusedError(f"{reason}; repeat this step of the load"))
+        self._end_unsent(self._direct.take_all(), ReadInterruptedError(f"{reason}; retry the read"))
