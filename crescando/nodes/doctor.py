@@ -27,6 +27,7 @@ from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for, client_credentials, file_of
 from crescando.nodes.health import Health, NodeHealth, look
 from crescando.nodes.inspection import VERSION
+from crescando.nodes.monitoring import missing_package
 from crescando.nodes.run_directory import FOLDER
 from crescando.transport.credentials import FileCredentials
 from crescando.warming import VARIABLE, compiling
@@ -176,6 +177,8 @@ def _shape(file: ClusterFile) -> Iterator[Finding]:
             "rows are not replicated: a storage process failure loses data",
             "set cluster.replication to 3",
         )
+    if any(seat.monitoring for seat in file.seats) and (missing := missing_package()):
+        yield Finding("monitoring", "fault", missing, "install it, or set monitoring.enabled = false")
     hosts = {seat.host for seat in file.seats}
     if len(hosts) == 1:
         yield Finding(
@@ -256,8 +259,13 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
     if health is None or not any(node.described for node in health.nodes):
         yield from _free_ports(file)
         return
+    for problem in health.problems:
+        grade: Grade = "warning" if problem.kind == "under_replicated" else "fault"
+        yield Finding("cluster", grade, problem.message, problem.hint)
     for node in health.nodes:
-        if node.fault:
+        if node.is_removed:
+            yield Finding("nodes", "good", f"{node.seat.node} was removed from the cluster")
+        elif node.fault:
             where = f"{node.seat.node} at {node.seat.address}"
             yield Finding("nodes", "fault", f"{where} {node.fault}", _node_mend(file, node))
     yield from _agreement(health)

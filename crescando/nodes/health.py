@@ -7,12 +7,13 @@ wrong shows also when nothing can be ordered any more.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Set
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from typing import Any
 
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.discovery import Heard, describe_all
+from crescando.nodes.problems import Diagnosis, Problem
 from crescando.protocol.discovery import Described, Hosts
 from crescando.routing.rubberband.config import Rubberband
 from crescando.transport.credentials import FileCredentials
@@ -33,6 +34,8 @@ class NodeHealth:
     described : Described or None
     clock_s : float
         How far its clock is ahead of ours; about.
+    is_removed : bool
+        Whether it was removed from the cluster on request, so that its absence is not a fault.
     """
 
     seat: Seat
@@ -40,6 +43,7 @@ class NodeHealth:
     fault: str
     described: Described | None = None
     clock_s: float = 0.0
+    is_removed: bool = False
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,18 +58,25 @@ class Health:
         The router that most of those who answer believe to lead.
     config : Rubberband or None
         The newest configuration that a router has told.
+    problems : tuple of Problem
+        Cluster-wide problems, the most severe first.
+    min_replicas : int or None
+        Responding replicas of the least replicated key range; None without a configuration.
     """
 
     name: str
     nodes: tuple[NodeHealth, ...]
     lead: ProcessId | None
     config: Rubberband | None
+    problems: tuple[Problem, ...] = ()
+    min_replicas: int | None = None
 
     @property
     def is_well(self) -> bool:
-        """Whether every node takes part, and every range has all its replicas."""
+        """Whether every node is ready or removed, every range has all its replicas, and memory suffices."""
         return (
             all(not node.fault for node in self.nodes)
+            and not self.problems
             and self.config is not None
             and not self.config.failed
             and self.config.ring.replication == self.config.ring.promised
@@ -77,6 +88,9 @@ class Health:
         return {
             "cluster": self.name,
             "is_well": self.is_well,
+            "problems": [asdict(problem) for problem in self.problems],
+            "replication": None if config is None else config.ring.promised,
+            "min_replicas": self.min_replicas,
             "lead_router": None if self.lead is None else str(self.lead),
             "nodes": [
                 {
@@ -86,6 +100,8 @@ class Health:
                     "process": None if node.host is None else str(node.host.process),
                     "pid": None if node.described is None else node.described.pid,
                     "fault": node.fault,
+                    "is_removed": node.is_removed,
+                    "readiness": None if node.described is None else node.described.readiness,
                     "position": None if node.host is None else node.host.position,
                     "counters": {} if node.host is None else node.host.counters,
                 }
@@ -102,6 +118,9 @@ class Health:
     def _lines(self) -> Iterator[str]:
         state = "healthy" if self.is_well else "unhealthy"
         yield f"cluster {self.name}: {state}; lead router: {self.lead or 'none'}"
+        for problem in self.problems:
+            yield f"  {problem.message}"
+            yield f"    hint: {problem.hint}"
         for node in self.nodes:
             host = node.host
             name = f"{node.seat.role}/{node.seat.node}" if host is None else str(host.process)
@@ -113,40 +132,54 @@ class Health:
             short = "" if ring.replication == ring.promised else f" of {ring.promised} configured"
             # The place of one that has failed is still counted, and nobody has its copies.
             few = f", fewer for ranges on {lost} (failed, not yet replaced)" if lost else ""
+            if not lost and self.min_replicas is not None and self.min_replicas < ring.replication:
+                few = ", fewer for the ranges reported above"
             yield f"  {ring.replication}{short} replicas of each row{few}"
             if config.changes:
                 yield f"  ring changes in progress: {len(config.changes)}"
 
     def _state(self, node: NodeHealth) -> str:
         host = node.host
+        if node.is_removed:
+            return "removed"
         if node.fault or host is None:
             return node.fault
         rows = host.counters.get("rows")
         details = [f"position {host.position}"] if host.position >= 0 else []
         details += [f"{rows:,} rows"] if rows is not None else []
+        if limit := host.counters.get("memory_limit"):
+            details += [f"{host.counters['memory_bytes'] / 2**20:,.1f} of {limit / 2**20:,.1f} MiB"]
         pins = host.counters.get("pins")
         if pins:
             kept_bytes = host.counters.get("pinned_bytes", 0)
             details += [f"{pins:,} pins retaining {kept_bytes / 2**20:,.1f} MiB"]
         if host.is_standby or (self.config is not None and host.process in _spares(self.config)):
             details += ["on standby"]
-        return ", ".join(["ready", *details])
+        readiness = node.described.readiness if node.described else ""
+        return ", ".join([f"not ready ({readiness})" if readiness else "ready", *details])
 
 
 def look(file: ClusterFile, credentials: FileCredentials) -> Health:
     """Ask every node of a cluster file how it is."""
     told = describe_all(file, credentials, [seat.node for seat in file.seats])
-    nodes = tuple(_health_of(seat, told[seat.node]) for seat in file.seats)
+    config = _newest(told)
+    retired = () if config is None else config.retired
+    nodes = tuple(_health_of(seat, told[seat.node], is_retired=seat.node in retired) for seat in file.seats)
+    diagnosis = Diagnosis(file, {node.seat.node: node.described for node in nodes if node.described}, config)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
     return Health(
         name=file.name,
         nodes=nodes,
         lead=max(set(leads), key=lambda lead: (leads.count(lead), lead), default=None),
-        config=_newest(told),
+        config=config,
+        problems=diagnosis.problems(),
+        min_replicas=diagnosis.min_replicas(),
     )
 
 
-def _health_of(seat: Seat, heard: Heard | str) -> NodeHealth:
+def _health_of(seat: Seat, heard: Heard | str, *, is_retired: bool) -> NodeHealth:
+    if is_retired:
+        return NodeHealth(seat, None, "", is_removed=True)
     if isinstance(heard, str):
         return NodeHealth(seat, None, f"is not responding: {heard}")
     told = heard.described

@@ -121,7 +121,8 @@ class Monitor:
                 case "/healthz":
                     problem = _liveness(self._describe())
                 case "/readyz":
-                    problem = self._readiness()
+                    readiness = self._readiness()
+                    problem = _liveness(self._describe()) or readiness
                 case _:
                     return HTTPStatus.NOT_FOUND, _PLAIN, b"not found; use /metrics, /healthz or /readyz\n"
         except CrescandoError as error:

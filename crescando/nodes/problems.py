@@ -1,0 +1,164 @@
+"""Cluster-wide problems, diagnosed from the replies of the nodes.
+
+Replicas are counted from the replies rather than from the configuration alone, which lags behind a
+failure and cannot change without a router majority. Loss is reported only on evidence: a node that does
+not respond may still hold its rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping
+from dataclasses import dataclass
+from typing import Literal
+
+from crescando.administration.plans import share
+from crescando.nodes.clusterfile import ClusterFile
+from crescando.protocol.discovery import Described
+from crescando.routing.rubberband.config import Rubberband
+from crescando.types import KeyRange, ProcessId
+
+Kind = Literal[
+    "unreachable", "data_lost", "data_unavailable", "no_router_majority", "under_replicated", "memory_short"
+]
+
+_FROM_DISK = "restart every node to recover from data_dir"
+_FROM_STORAGES = "keep the storage nodes running and run: crescando recover --from-storages"
+_FROM_BACKUP = "restart the cluster, which empties it, then restore a backup or reload the data"
+
+
+@dataclass(frozen=True, slots=True)
+class Problem:
+    """A condition that makes a cluster unhealthy. Scripts may rely on `kind`, but not on the wording."""
+
+    kind: Kind
+    message: str
+    hint: str
+
+
+class Diagnosis:
+    """Interprets the replies of the responding nodes, given by node name, and the newest configuration."""
+
+    def __init__(
+        self, file: ClusterFile, replies: Mapping[str, Described], config: Rubberband | None
+    ) -> None:
+        self._file = file
+        self._replies = replies
+        self._config = config
+        self._running = {x.process: x for reply in replies.values() for x in reply.hosts if x.is_running}
+
+    def problems(self) -> tuple[Problem, ...]:
+        """Return all problems, the most severe first."""
+        if not self._replies:
+            hint = "check the network and the certificates, or start the cluster with: crescando up"
+            return (Problem("unreachable", "no node is responding", hint),)
+        routers = tuple(self._routers())
+        return *self._missing_data(has_majority=not routers), *routers, *self._replication(), *self._memory()
+
+    def min_replicas(self) -> int | None:
+        """Return the number of responding replicas of the least replicated range; None if unknown."""
+        return min((self._n_running(owners) for owners in self._owners().values()), default=None)
+
+    def _owners(self) -> dict[KeyRange, tuple[ProcessId, ...]]:
+        config = self._config
+        return {} if config is None else {arc: config.live_owners(arc) for arc in config.ring.arcs}
+
+    def _n_running(self, processes: Iterable[ProcessId]) -> int:
+        return sum(process in self._running for process in processes)
+
+    def _has_ended(self, process: ProcessId) -> bool:
+        reply = self._replies.get(process.node)
+        if reply is None or process in self._running:
+            return False
+        # Before its process starts, a founding node already lists the routers; a restarted one does not.
+        return bool(reply.hosts) or not reply.routers
+
+    def _missing_data(self, *, has_majority: bool) -> Iterator[Problem]:
+        is_durable = self._file.data_dir is not None
+        missing = {arc: owners for arc, owners in self._owners().items() if not self._n_running(owners)}
+        # A minority may hold an outdated configuration, whose ranges have since moved elsewhere.
+        can_be_lost = has_majority and not is_durable
+        lost = {arc: x for arc, x in missing.items() if can_be_lost and all(map(self._has_ended, x))}
+        if lost:
+            yield Problem(
+                "data_lost",
+                f"DATA LOST: every replica of {share(tuple(lost))} has stopped or restarted (last held by "
+                f"{_names(*lost.values())}), and the cluster has no data_dir",
+                _FROM_BACKUP,
+            )
+        if silent := {arc: owners for arc, owners in missing.items() if arc not in lost}:
+            outcome = _FROM_DISK if is_durable else f"these rows are lost: {_FROM_BACKUP}"
+            if not has_majority and not is_durable:
+                outcome = "these rows may be lost; restore the router majority first"
+            yield Problem(
+                "data_unavailable",
+                f"DATA UNAVAILABLE: no replica of {share(tuple(silent))} is responding",
+                f"check {_names(*silent.values())}; if every replica has exited, {outcome}",
+            )
+
+    def _routers(self) -> Iterator[Problem]:
+        # Routers know their group best, and the one that has learned the most knows the latest.
+        views = [
+            (bool(reply.config), max((host.position for host in reply.hosts), default=-2), reply.routers)
+            for reply in self._replies.values()
+            if reply.routers
+        ]
+        founders = tuple(x.process for x in self._file.seats if x.role == "router" and x.is_founding)
+        members = max(views)[2] if views else founders
+        n_running = self._n_running(members)
+        if 2 * n_running > len(members):
+            return
+        if self._file.data_dir is not None:
+            hint = _FROM_DISK
+        elif all(self._is_empty(seat.node) for seat in self._file.seats if seat.role == "storage"):
+            hint = f"no storage node holds rows; {_FROM_BACKUP}"
+        else:
+            hint = _FROM_STORAGES
+        if 2 * sum(map(self._has_ended, members)) < len(members):
+            absent = _names(member for member in members if member not in self._running)
+            hint = f"check {absent}; if they have exited or restarted, {hint}"
+        yield Problem(
+            "no_router_majority",
+            f"NO ROUTER MAJORITY: {n_running} of {len(members)} member routers responding; the cluster "
+            "cannot process requests",
+            hint,
+        )
+
+    def _is_empty(self, node: str) -> bool:
+        return node in self._replies and not any(host.is_running for host in self._replies[node].hosts)
+
+    def _replication(self) -> Iterator[Problem]:
+        config = self._config
+        if config is None:
+            return
+        wanted = config.ring.promised
+        counts = {arc: self._n_running(owners) for arc, owners in self._owners().items()}
+        short = {arc: n for arc, n in counts.items() if 0 < n < wanted}
+        if not short:
+            return
+        if config.changes:
+            hint = "a ring change is in progress; follow it with: crescando moves"
+        elif config.failed:
+            first = "" if config.standbys else "start a standby and "
+            hint = f"unless healing replaces it, {first}run: crescando replace {min(config.failed).node}"
+        elif absent := _names(x for x in config.ring.processes if x not in self._running):
+            hint = f"check {absent}, and stop no other storage node"
+        else:
+            hint = "start a standby and run: crescando expand"
+        yield Problem(
+            "under_replicated",
+            f"UNDER-REPLICATED: {share(tuple(short))} has as few as {min(short.values())} of {wanted} "
+            "replicas",
+            hint,
+        )
+
+    def _memory(self) -> Iterator[Problem]:
+        if full := _names(x for x, host in self._running.items() if host.counters.get("is_full")):
+            yield Problem(
+                "memory_short",
+                f"MEMORY SHORT on {full}: writes that add data are refused; reads and deletes continue",
+                "delete rows, release pins, raise storage.memory_bytes, or add a node with: crescando expand",
+            )
+
+
+def _names(*groups: Iterable[ProcessId]) -> str:
+    return ", ".join(sorted({process.node for group in groups for process in group}))
