@@ -1,15 +1,16 @@
-"""The ``backup`` and ``restore`` commands."""
+"""The ``backup``, ``restore`` and ``recover`` commands."""
 
 from __future__ import annotations
 
 import argparse
 import json
+from contextlib import chdir
 from dataclasses import asdict
 from pathlib import Path
 from typing import Any
 
 import crescando
-from crescando.cli.clusters import add_file, connected, find_file
+from crescando.cli.clusters import ADMIN, add_file, connected, find_file, url_of
 from crescando.errors import SpecError
 
 
@@ -24,6 +25,47 @@ def add_to(commands: Any) -> None:
         command.add_argument("--db", help="the data directory of an embedded store, instead of a cluster")
         add_file(command)
         command.set_defaults(run=_run)
+    summary = "revive a cluster without data_dir that has lost a majority of its routers"
+    command = commands.add_parser("recover", help=summary, description=f"{summary.capitalize()}.")
+    command.add_argument(
+        "--from-storages",
+        action="store_true",
+        required=True,
+        help="use the rows in the storage nodes' memory",
+    )
+    command.add_argument(
+        "--force", action="store_true", help="continue although a key range has no replica left"
+    )
+    add_file(command)
+    command.set_defaults(run=_recover)
+
+
+def _recover(parsed: argparse.Namespace) -> int:
+    from crescando.nodes.files import client_credentials
+    from crescando.nodes.recover import recover
+
+    file, folder = find_file(parsed.file)
+    with chdir(folder):
+        done = recover(file, client_credentials(file.certificates, ADMIN), force=parsed.force)
+    with crescando.connect(
+        url_of(file), tls=folder / file.certificates, client=ADMIN, connect_s=120
+    ) as store:
+        rows = {name: store.table(name).count() for name in store.tables()}
+    if parsed.json:
+        print(json.dumps(asdict(done) | {"rows": rows}))
+    else:
+        _print_rows(rows)
+        for line in (*(f"LOST: {x}" for x in done.lost), *(f"uncertain: {x}" for x in done.uncertain)):
+            print(line)
+        print(
+            "recovery complete; a write that was not acknowledged may be applied fully, partly or not at all"
+        )
+    return 1 if done.lost else 0
+
+
+def _print_rows(rows: dict[str, int]) -> None:
+    for table, n_rows in rows.items():
+        print(f"{table}: {n_rows:,} {'row' if n_rows == 1 else 'rows'}")
 
 
 def _run(parsed: argparse.Namespace) -> int:
@@ -41,7 +83,6 @@ def _run(parsed: argparse.Namespace) -> int:
     if parsed.json:
         print(json.dumps(asdict(done)))
         return 0
-    for table, n_rows in done.rows.items():
-        print(f"{table}: {n_rows:,} {'row' if n_rows == 1 else 'rows'}")
+    _print_rows(done.rows)
     print(f"{parsed.command} complete, as of log position {done.position}")
     return 0

@@ -54,6 +54,37 @@ DRAFT = ".tmp"
 """Suffix of a file that `Disk.write` has not renamed yet."""
 
 
+class MemoryDisk:
+    """A `Disk` whose files last as long as the object."""
+
+    def __init__(self) -> None:
+        self._files: dict[str, bytes] = {}
+
+    def describe(self, path: str) -> str:
+        return f"{path} in memory"
+
+    def names(self, path: str) -> list[str]:
+        prefix = f"{path}/" if path else ""
+        return sorted({x[len(prefix) :].partition("/")[0] for x in self._files if x.startswith(prefix)})
+
+    def read(self, path: str, offset: int = 0, size: int = -1) -> bytes:
+        if path not in self._files:
+            raise DiskError(self.describe(path), "does not exist")
+        return self._files[path][offset : None if size < 0 else offset + size]
+
+    def write(self, path: str, data: bytes | memoryview) -> None:
+        self._files[path] = bytes(data)
+
+    def append(self, path: str, data: bytes | bytearray, *, sync: bool) -> None:
+        self._files[path] += data
+
+    def link(self, source: str, target: str) -> None:
+        self._files[target] = self._files[source]
+
+    def remove(self, path: str) -> None:
+        self._files = {x: data for x, data in self._files.items() if not f"{x}/".startswith(f"{path}/")}
+
+
 class LocalDisk:
     """A `Disk` on the local file system.
 

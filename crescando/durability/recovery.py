@@ -117,9 +117,8 @@ class Recovery:
         self, me: ProcessId, arcs: Scope, engine: Engine, scratch: Callable[[], Engine]
     ) -> Replica | None:
         """Fill an empty engine; return the replica whose checkpoint holds exactly these rows, if any."""
-        node = directory_of(me).rpartition(".")[0]
         lacking, same, is_first = list(arcs), None, True
-        for replica in sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node):
+        for replica in self._preferred(me):
             part = tuple(common(lacking, replica.scope))
             if not part:
                 continue
@@ -139,7 +138,14 @@ class Recovery:
             is_first = False
         if is_first:
             engine.set_arcs(arcs)
+            for schema in schemas_of(self.state).values():
+                engine.create_table(schema)
         return same
+
+    def _preferred(self, me: ProcessId) -> list[Replica]:
+        """Return the replicas to read from, the local one first."""
+        node = directory_of(me).rpartition(".")[0]
+        return sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
 
     def _tail(self, replica: Replica) -> list[Replayed]:
         """Return what other processes logged after the end of a replica's log."""

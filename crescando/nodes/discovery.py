@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import random
 import time
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from crescando.nodes.address_book import AddressBook, places_of
 from crescando.protocol import codec as wire
@@ -29,6 +29,8 @@ from crescando.types import ProcessId
 
 if TYPE_CHECKING:
     from crescando.nodes.clusterfile import ClusterFile
+
+T = TypeVar("T")
 
 ANSWER_S = 6.0
 """How long a node may take to answer: a little longer than a handshake may."""
@@ -120,21 +122,8 @@ def describe_all(
     mapping of str to Heard or str
         What each said of itself, or why it said nothing.
     """
-    loop = LoopThread("crescando-asking", new_event_loop())
-    client = min(credentials.certificate.identities, key=lambda each: each.role != "client")
-    me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
-    book = AddressBook(places_of(file.seats))
 
-    async def ask_all() -> dict[str, Heard | str]:
-        transport = SocketTransport(
-            loop.loop,
-            codec=(wire.encode, wire.decoder_for),
-            locate=book.locate,
-            cluster=file.name,
-            credentials=credentials,
-        )
-        asking = Asking(Asker(me), transport, loop)
-        asking.start()
+    async def ask_all(asking: Asking, transport: SocketTransport) -> dict[str, Heard | str]:
         wanted = list(nodes)
 
         async def hear(node: str) -> Heard | None:
@@ -147,11 +136,37 @@ def describe_all(
         for node, answer in zip(wanted, answers, strict=True):
             fault = transport.error_of(node_of(node))
             found[node] = answer or (fault.reason if fault is not None else "no response")
-        asking.stop()
-        transport.close()
         return found
 
+    return as_client(file, credentials, ask_all)
+
+
+def as_client(
+    file: ClusterFile, credentials: FileCredentials, work: Callable[[Asking, SocketTransport], Awaitable[T]]
+) -> T:
+    """Run a coroutine that sends requests to the nodes of a cluster file, and return its result."""
+    loop = LoopThread("crescando-asking", new_event_loop())
+    client = min(credentials.certificate.identities, key=lambda each: each.role != "client")
+    me = ProcessId(client.role, client.node, 1 + random.SystemRandom().getrandbits(52))
+    book = AddressBook(places_of(file.seats))
+
+    async def run() -> T:
+        transport = SocketTransport(
+            loop.loop,
+            codec=(wire.encode, wire.decoder_for),
+            locate=book.locate,
+            cluster=file.name,
+            credentials=credentials,
+        )
+        asking = Asking(Asker(me), transport, loop)
+        asking.start()
+        try:
+            return await work(asking, transport)
+        finally:
+            asking.stop()
+            transport.close()
+
     try:
-        return asyncio.run_coroutine_threadsafe(ask_all(), loop.loop).result()
+        return asyncio.run_coroutine_threadsafe(run(), loop.loop).result()
     finally:
         loop.stop(1.0)

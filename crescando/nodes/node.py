@@ -32,10 +32,12 @@ from crescando.nodes.handover import GRACE_S, Handover
 from crescando.nodes.inspection import describe_processes
 from crescando.nodes.monitoring import Monitor
 from crescando.nodes.readiness import readiness_of
+from crescando.nodes.rescue import Rescue
 from crescando.nodes.startup import DurableStartup, Start
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
 from crescando.protocol.discovery import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
+from crescando.roles.storage.core import Storage
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.metering import Meter
 from crescando.runtime.scan_threads import ScanThreads, Team
@@ -117,9 +119,18 @@ class Node:
         self._loop = LoopThread(f"crescando-{seat.node}", new_event_loop())
         self._transport = self._loop.call(lambda: self._make_transport(credentials))
         describer = Describer(node_of(seat.node), self.describe, self._change_routers)
-        if self._startup is not None:
-            describer.on_startup = self._startup.answer
         self._asking = Asking(describer, self._transport, self._loop)
+        self._rescue = Rescue(
+            file,
+            seat,
+            self._asking,
+            incarnation=incarnation,
+            halt=self._halt,
+            begin=self._begin_again,
+            make_engine=self._make_engine,
+        )
+        describer.on_startup = (self._startup or self._rescue).answer
+        describer.on_recover = None if self._startup else self._rescue.request
         self._processes: Processes | None = None
         self._monitor = Monitor(lambda: self._loop.call(self.describe), self.readiness)
         self._beginning: Future[None] = Future()
@@ -162,15 +173,15 @@ class Node:
         await self._transport.listen((self.file.listen or self._seat.host, self._seat.port))
         self._asking.start()
 
-    async def _begin(self) -> None:
+    async def _begin(self, start: Start | None = None) -> None:
         """Start the process when it may."""
         self._begins = asyncio.current_task()
-        start = Start(self.me, self._assembly)
+        start = start or Start(self.me, self._assembly)
         if self.me.role == "storage" and self.file.spec.engine == "scan":
             warm_kernels(compiles=self._compiles)
         if self._startup is not None:
             start = await self._startup.run(self._asking, self._make_engine)
-            self.me, self._assembly = start.me, start.assembly
+        self.me, self._assembly = start.me, start.assembly
         is_first = self.me.incarnation == 1
         routers = self._assembly.names.routers if is_first else await self._present_routers()
         if is_first and self.me.role == "router" and self._startup is None:
@@ -178,6 +189,26 @@ class Node:
         elif is_first and self.me.role == "super":
             await self._everybody_has_been_there()
         self._host(routers, start)
+
+    async def _halt(self) -> tuple[Storage, Engine] | None:
+        """Stop the process, but not the node; return a storage process with its rows."""
+        self._beginning = Future()
+        if self._begins is not None:
+            self._begins.cancel()
+            await asyncio.wait([self._begins])
+        if self._processes is None:
+            return None
+        hosted = self._processes[self.me]
+        while isinstance(hosted.core, Storage) and not hosted.core.is_idle:
+            await asyncio.sleep(LOOK_S)
+        core, engine, processes, self._processes = hosted.core, hosted.engine, self._processes, None
+        processes.end(self.me, "the cluster is being recovered")
+        if isinstance(core, Storage) and core.following.is_joined and engine is not None:
+            return core, engine
+        return None
+
+    def _begin_again(self, start: Start) -> None:
+        self._beginning = self._run(self._begin(start))
 
     def _make_engine(self) -> Engine:
         self._team = self._team or Team(self.file.spec.scan_threads)
@@ -199,7 +230,8 @@ class Node:
             engine = start.engine or self._make_engine()
             engine.set_arcs(assembly.config.owned_arcs(self.me))
             core = assembly.storage(self.me, routers, start.journal)
-        self._scanner = ScanThreads(1)
+            core.is_restored = start.engine is not None
+        self._scanner = self._scanner or ScanThreads(1)
         meter = Meter() if self.file.meter else None
         processes = Processes(self._loop, self._transport, self._scanner, meter)
         n_local = sum(seat.role == "storage" and seat.host == self._seat.host for seat in self.file.seats)
@@ -223,8 +255,11 @@ class Node:
         while time.monotonic() < deadline_s and not self.ended.is_set():
             if is_over():
                 return False
-            if self._beginning.done():
-                self._beginning.result()
+            beginning = self._beginning
+            if self._rescue.is_active:
+                deadline_s = time.monotonic() + timeout_s
+            elif beginning.done() and not beginning.cancelled():
+                beginning.result()
                 hosts = self._loop.call(self.describe).hosts
                 if all(host.is_ready or host.is_standby for host in hosts):
                     return True
@@ -244,14 +279,19 @@ class Node:
         """Return why it is not yet safe to stop another node, or an empty string. Any thread may call it."""
         if self._is_stopping:
             return "stopping"
-        if self._processes is None:
+        processes = self._processes
+        if self._rescue.is_active:
+            return "stopped for a recovery; complete it with 'crescando recover --from-storages'"
+        if processes is None:
             return self._startup.activity if self._startup else "waiting for other nodes"
-        core = self._processes[self.me].core
+        core = processes[self.me].core
         return f"stopped: {self.reason}" if core is None or self.ended.is_set() else readiness_of(core)
 
     def hand_over(self, is_cancelled: Callable[[], bool]) -> str:
         """Move rows that exist nowhere else to other nodes; return the obstacle, or an empty string."""
         self._is_stopping = True
+        if self._rescue.is_active and self.me.role == "storage":
+            return "a recovery is in progress"
         if self._processes is None or self.me.role != "storage" or self.file.data_dir:
             return ""
         has_peers = sum(seat.role == "storage" for seat in self.file.seats) > 1

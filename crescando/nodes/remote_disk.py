@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from contextlib import suppress
 
-from crescando.durability.disk import Disk, LocalDisk
+from crescando.durability.disk import Disk, LocalDisk, MemoryDisk
 from crescando.errors import DiskError
 from crescando.nodes.discovery import ANSWER_S, Asking
 from crescando.protocol.discovery import FileContent, ReadFile, node_of
@@ -19,7 +19,7 @@ class PeerLostError(Exception):
 
 def serve_file(disk: Disk, request: ReadFile) -> FileContent:
     """Answer a request for a directory listing or a chunk of a file within a generation."""
-    assert isinstance(disk, LocalDisk)
+    assert isinstance(disk, LocalDisk | MemoryDisk)
     if not request.path.startswith("generation-") or ".." in request.path.split("/") or "\0" in request.path:
         return FileContent(is_refused=True)
     try:
@@ -54,7 +54,7 @@ class RemoteSource:
         with suppress(TimeoutError):
             reply = asyncio.run_coroutine_threadsafe(asked, self._loop).result(ANSWER_S + 1)
         if not isinstance(reply, FileContent) or reply.is_refused:
-            raise PeerLostError
+            raise PeerLostError(f"{self._node} left the recovery")
         if reply.problem:
             raise DiskError(self.describe(path), reply.problem)
         return reply

@@ -49,6 +49,8 @@ from crescando.protocol.discovery import (
     Described,
     FileContent,
     ReadFile,
+    Recover,
+    Recovering,
     RoutersChanged,
     Startup,
 )
@@ -101,6 +103,7 @@ from crescando.routing.ecast.messages import (
     StableUpTo,
     Welcome,
 )
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband.messages import (
     AbortLoad,
     AddColumn,
@@ -128,7 +131,7 @@ from crescando.routing.rubberband.messages import (
 )
 from crescando.types import ProcessId
 
-ASKED = (ChangeRouters, Retire)
+ASKED = (ChangeRouters, Recover, Retire)
 """What only administrators ask of a process."""
 
 FREE = (
@@ -151,6 +154,7 @@ FREE = (
     ExpireLoad,
     HaveLoad,
     Ready,
+    ReportHeadroom,
     Suspect,
     Sync,
     Trust,
@@ -283,8 +287,8 @@ PERMITS: Mapping[tuple[str, str], tuple[type, ...]] = {
     (SUPER, CLIENT): (Ping, Retires, Watched),
     (CLIENT, SUPER): (Pong, Retire, Watch),
     (SUPER, SUPER): (Ping, Pong),
-    (CLIENT, NODE): (ChangeRouters, Describe),
-    (NODE, CLIENT): (Described, RoutersChanged),
+    (CLIENT, NODE): (ChangeRouters, Describe, Recover),
+    (NODE, CLIENT): (Described, Recovering, RoutersChanged),
     (NODE, NODE): (AskStartup, Describe, Described, FileContent, ReadFile, Startup),
 }
 """What may travel, by sender's and receiver's role; pairs that are not here have no session."""

@@ -46,6 +46,8 @@ from crescando.protocol.discovery import (
     Described,
     FileContent,
     ReadFile,
+    Recover,
+    Recovering,
     RoutersChanged,
     Startup,
 )
@@ -180,6 +182,8 @@ WireMessage = (
     | AskStartup
     | Startup
     | ReadFile
+    | Recover
+    | Recovering
     | FileContent
     | RoutersChanged
     | AskCopies

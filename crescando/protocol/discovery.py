@@ -143,8 +143,26 @@ class FileContent(msgspec.Struct, frozen=True, array_like=True, tag="file-conten
     is_refused: bool = False
 
 
-Question = Describe | ChangeRouters | AskStartup | ReadFile
-Reply = Described | RoutersChanged | Startup | FileContent
+class Recover(msgspec.Struct, frozen=True, array_like=True, tag="recover"):
+    """An administrator requests one step of a recovery from memory; see `crescando.nodes.rescue`."""
+
+    attempt: str
+    step: int
+    plan: bytes = b""
+    denial: str = ""
+
+
+class Recovering(msgspec.Struct, frozen=True, array_like=True, tag="recovering"):
+    """The last recovery step that a node finished, and why it failed, if it did."""
+
+    attempt: str = ""
+    step: int = 0
+    holding: bytes = b""
+    fault: str = ""
+
+
+Question = Describe | ChangeRouters | AskStartup | ReadFile | Recover
+Reply = Described | RoutersChanged | Startup | FileContent | Recovering
 
 Told = Callable[[Any], None]
 """Called with what a node replied, or None if it cannot be asked now."""
@@ -232,6 +250,7 @@ class Describer(Asker):
         self._describe = describe
         self._change = change
         self.on_startup: Callable[[ProcessId, AskStartup | ReadFile], Reply] | None = None
+        self.on_recover: Callable[[Recover], Recovering] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Answer, or pass an answer on."""
@@ -241,6 +260,11 @@ class Describer(Asker):
             case ChangeRouters():
                 fault = message.denial or self._change(message)
                 self._out.send.append((peer, RoutersChanged(fault)))
+            case Recover() if message.denial or self.on_recover is None:
+                fault = message.denial or "only a cluster node without data_dir recovers from memory"
+                self._out.send.append((peer, Recovering(message.attempt, message.step, fault=fault)))
+            case Recover() if self.on_recover is not None:
+                self._out.send.append((peer, self.on_recover(message)))
             case AskStartup() | ReadFile():
                 reply = self.on_startup(peer, message) if self.on_startup else FileContent(is_refused=True)
                 self._out.send.append((peer, reply))

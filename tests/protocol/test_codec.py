@@ -156,6 +156,8 @@ MESSAGES: list[Any] = [
     direct.Watched(3, -1, 1 << 40, EVENTS),
     direct.Ping(1.5),
     description.Describe(),
+    description.Recover("attempt", 2, b"plan"),
+    description.Recovering("attempt", 1, b"holding", "fault"),
     description.AskStartup("a reason"),
     description.Startup("token", 2, "view", "store", 3, b"genesis"),
     description.ReadFile("view", "generation-000003", -1),
@@ -321,6 +323,7 @@ def test_whoever_names_another_as_the_sender_is_refused(message: Any) -> None:
 
 SPEAKING_OF_OTHERS = {
     description.ChangeRouters,
+    description.Recover,
     paxos.Accepted,
     paxos.CanvassReply,
     paxos.HeartbeatReply,

@@ -10,6 +10,7 @@ order in `serving`, and what moves from process to process in `copies`.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Protocol
@@ -56,6 +57,7 @@ from crescando.roles.storage.scheduler.budget import Load, Mean
 from crescando.routing.base import Config, ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, ReadRefused
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband.loads import LoadOrder, Loads
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.schema import TableSchema
@@ -140,6 +142,8 @@ class Storage:
         )
         self._areas = Areas()
         self._journal = journal
+        self.is_restored = journal is not None
+        """Whether the engine starts with the tables of the first configuration."""
         self.persistence: Persistence | None = None
         submit = partial(configure, multicast, me)
         self._submit: Callable[[ConfigMessage], object] = submit
@@ -155,6 +159,8 @@ class Storage:
         )
         self._load: Load | None = None
         self._cycle_bytes = 0
+        self._headroom: int | None = None
+        self._must_measure = False
         self._is_busy = False
         self._now_s = 0.0
         self._busy_since_s = 0.0
@@ -188,6 +194,16 @@ class Storage:
         return self.reporter.executed
 
     @property
+    def is_idle(self) -> bool:
+        """Whether everything delivered is executed and no cycle is running."""
+        return not (self._is_busy or self.waiting)
+
+    @property
+    def held(self) -> Scope:
+        """The ranges in the engine; valid only while idle."""
+        return self._areas.held
+
+    @property
     def n_queued(self) -> int:
         """How many operations wait for a cycle."""
         return len(self.waiting)
@@ -202,10 +218,11 @@ class Storage:
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
         self.following.join(self.multicast)
+        self._must_measure = self.memory.is_limited
         if self.following.is_joined:
             self.copies.begin(self.config)
             self.staging.follow(self.config)
-        for schema in self.tables if self._journal is None else ():
+        for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
@@ -263,6 +280,9 @@ class Storage:
             case AskCopies():
                 self.copies.ask(peer, message)
             case Ping():
+                # Pings keep the figures of an idle process current.
+                self.memory.refresh()
+                self._must_measure |= self.memory.is_limited and (self.memory.is_stale or self.memory.is_full)
                 self._out.send.append((peer, Pong(message.sent_s, self.memory.is_full)))
             case _:
                 self.multicast.on_message(peer, message, now_s)
@@ -281,17 +301,31 @@ class Storage:
         self._out.send += result.weighed
         self.reporter.executed = max(self.executed, result.upto)
         self.pins.on_executed(result.pinned, result.pinned_bytes, now_s)
-        held = result.n_bytes + self.reporter.unsent_bytes + self.waiting.n_bytes + self.staging.n_bytes
-        self._out.stop = self.memory.look(held)
-        if self._out.stop and self.pins.relieve(all_of_them=True):
-            self._out.stop = ""
-        elif self.memory.is_full:
-            self.pins.relieve()
+        if result.pinned_bytes is not None:
+            self._on_measured(result.n_bytes)
         self.reporter.report(result.results)
         self.reporter.keep_replayed(result.moved.replayed)
         self.copies.on_executed(result.moved)
         if self.persistence is not None and result.journal is not None:
             self.persistence.on_executed(result.journal)
+
+    def _on_measured(self, n_bytes: int) -> None:
+        is_exhausted = bool(self.memory.look(n_bytes))
+        if self.memory.is_full:
+            self.pins.relieve(all_of_them=is_exhausted)
+
+    def _apply_backpressure(self, now_s: float) -> None:
+        """Report a changed headroom, and withhold confirmations while too much work is queued."""
+        headroom = self.memory.headroom
+        if headroom != self._headroom and self.following.is_joined:
+            self._headroom = headroom
+            self._submit(ReportHeadroom(headroom))
+        backlog_s = self.waiting.backlog_s * self._mean.stretch
+        if self._is_busy and headroom != 0 and self.memory.may_fill(self.n_bytes_queued):
+            # Senders must not get new credit before the next report.
+            backlog_s = math.inf
+        is_behind = self._restraint.look(backlog_s, now_s)
+        self.multicast.hold_confirms(self._is_over_budget or is_behind)
 
     def flush(self, now_s: float) -> Output:
         """Queue what was delivered, start a cycle if none runs, and send."""
@@ -312,7 +346,7 @@ class Storage:
         for client, numbers in self._called_off.items():
             self._call_off(client, numbers)
         self._called_off.clear()
-        has_questions = bool(self._replica_reads or self._questions or self._weighings)
+        has_questions = bool(self._replica_reads or self._questions or self._weighings or self._must_measure)
         can_enter = bool(self.waiting)
         has_work = can_enter or has_questions or self.copies.has_work or self.pins.has_work
         if has_work and not self._is_busy and not self._out.stop:
@@ -325,8 +359,7 @@ class Storage:
         self._work_on_copies(now_s)
         if self.persistence is not None:
             self._persist(self.persistence, now_s)
-        is_behind = self._restraint.look(self.waiting.backlog_s * self._mean.stretch, now_s)
-        self.multicast.hold_confirms(self._is_over_budget or is_behind)
+        self._apply_backpressure(now_s)
         protocol = self.multicast.flush(now_s)
         out, self._out = self._out, Output()
         out.reset += protocol.reset
@@ -458,17 +491,21 @@ class Storage:
         self._cancelled = frozenset()
         questions, self._questions = tuple(self._questions), []
         weighings, self._weighings = tuple(self._weighings), []
+        copies = self._copy_work()
+        is_forced, self._must_measure = self._must_measure or bool(copies.hands), False
+        measures = self.memory.begin_cycle(sum(admitted.written_bytes), self._now_s, is_forced=is_forced)
         return Execution(
             tuple(admitted.steps),
             upto,
             lambda: self._cancelled,
             questions,
-            self.memory.is_limited,
+            measures,
             weighings,
             tuple(admitted.written_bytes),
-            self._copy_work(),
+            copies,
             self.pins.take_work(),
             self._journal,
+            self.memory.short_bytes,
         )
 
     def _copy_work(self) -> CopyWork:

@@ -1,0 +1,46 @@
+"""Recover a cluster without a data directory from the memory of its storage processes.
+
+Each process writes a checkpoint into memory. A process executes a prefix of the operations on its ranges,
+so the replica with the highest position has every write that any replica of the range has.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.durability import format as stored
+from crescando.durability.checkpoint import CheckpointWriter
+from crescando.durability.convert import Replayed, directory_of
+from crescando.durability.disk import MemoryDisk, Source
+from crescando.durability.log import LogWriter
+from crescando.durability.recovery import Recovery, Replica, generation_path
+from crescando.engine.base import Engine
+from crescando.types import FULL_RING, ProcessId, Scope
+
+
+def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held: Scope) -> MemoryDisk:
+    """Return a directory with a checkpoint of an idle engine."""
+    disk, folder = MemoryDisk(), f"{generation_path(0)}/{directory_of(me)}"
+    manifest = stored.Manifest(LogWriter(disk, folder).number, position, state, held)
+    writer, image = CheckpointWriter(disk, folder, manifest), engine.image(held)
+    try:
+        for index in range(image.n_pieces):
+            writer.add(image.piece(index))
+    finally:
+        image.close()
+    writer.finish()
+    return disk
+
+
+class Salvage(Recovery):
+    """The content of some results of `dump`. A range that none of them holds is empty."""
+
+    def __init__(self, sources: Sequence[Source]) -> None:
+        super().__init__(sources, 0)
+
+    def _preferred(self, me: ProcessId) -> list[Replica]:
+        return sorted(super()._preferred(me), key=lambda replica: -replica.position)
+
+    def _tail(self, replica: Replica) -> list[Replayed]:
+        # There is no log to complete a replica from, but it must have the newest tables.
+        return [stored.Change(self.position, self.state, (FULL_RING,), ())]

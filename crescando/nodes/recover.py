@@ -1,0 +1,179 @@
+"""Revive a cluster without a data directory that has lost its router majority.
+
+Every node of the old cluster is stopped before any node of the new one starts, so the two never serve at
+the same time. `crescando.nodes.rescue` performs the steps on each node.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Iterable, Mapping
+from dataclasses import dataclass
+
+import msgspec
+
+from crescando.composition.durable import resumed
+from crescando.durability.convert import state_of
+from crescando.errors import CrescandoError, SpecError
+from crescando.nodes.clusterfile import ClusterFile
+from crescando.nodes.discovery import Asking, as_client
+from crescando.nodes.rescue import ASK, FREEZE, RESTORE, START, Holding, Plan
+from crescando.protocol.discovery import Described, Recover, Recovering, node_of
+from crescando.routing.rubberband.config import Rubberband
+from crescando.scopes import merged, subtract
+from crescando.transport.credentials import FileCredentials
+from crescando.types import FULL_RING, KeyRange
+
+POLL_S = 0.1
+TRIES = 5
+"""A node that fails to reply this many times in a row ends the attempt."""
+
+
+@dataclass(frozen=True, slots=True)
+class Recovered:
+    """The log position from which the cluster continues, and what is uncertain or lost."""
+
+    position: int | None
+    uncertain: tuple[str, ...] = ()
+    lost: tuple[str, ...] = ()
+
+
+def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = False) -> Recovered:
+    """Start a new router group over the rows that the storage nodes hold; `force` accepts lost ranges."""
+    if file.data_dir is not None:
+        raise SpecError(f"{file.path} sets data_dir; start every node, and the cluster recovers from disk")
+    return as_client(file, credentials, lambda asking, _: _Coordinator(file, asking).run(force=force))
+
+
+def assess(holdings: Mapping[str, Holding]) -> Recovered:
+    """Return what a recovery from these nodes cannot guarantee."""
+    newest = max(holdings.values(), key=lambda each: each.position)
+    replicas: dict[KeyRange, list[tuple[str, int, bytes]]] = {}
+    uncertain = []
+    for node, holding in sorted(holdings.items(), key=lambda item: -item[1].position):
+        for arc, n_rows, digest in holding.arcs:
+            replicas.setdefault(arc, []).append((node, n_rows, digest))
+        if holding.state.ring != newest.state.ring:
+            uncertain.append(f"{node} missed a ring change, so not all of its ranges were compared")
+        for _, job, _ in sorted(set(newest.state.jobs) - set(holding.state.jobs)):
+            uncertain.append(
+                f"{node} missed the commit of load job {job!r}; check that its rows are complete"
+            )
+    for arc, found in sorted(replicas.items()):
+        if len({digest for _, _, digest in found}) > 1:
+            counts = ", ".join(f"{node} had {n_rows:,} rows" for node, n_rows, _ in found)
+            uncertain.append(f"the replicas of {_named(arc)} differed ({counts}); the newest was kept")
+    held = merged(each for holding in holdings.values() for each in holding.held)
+    return Recovered(newest.position, tuple(uncertain), tuple(map(_named, subtract([FULL_RING], held))))
+
+
+def _named(arc: KeyRange) -> str:
+    return f"key range {arc.low:#x}..{arc.high:#x}"
+
+
+class _Coordinator:
+    def __init__(self, file: ClusterFile, asking: Asking) -> None:
+        self._file, self._asking = file, asking
+        self._attempt = os.urandom(16).hex()
+        self._present: dict[str, Described] = {}
+
+    async def run(self, *, force: bool) -> Recovered:
+        nodes = [seat.node for seat in self._file.seats]
+        replies = await asyncio.gather(*(self._asking.ask(node_of(node)) for node in nodes))
+        self._present = {node: reply for node, reply in zip(nodes, replies, strict=True) if reply}
+        if await self._resume():
+            return Recovered(
+                None, ("an interrupted recovery was completed; its comparison of replicas is not available",)
+            )
+        routers = [each for each in self._present.values() if each.config]
+        router = max(routers, key=lambda each: each.hosts[0].position, default=None)
+        self._check_majority_is_lost(router)
+
+        await self._step(FREEZE, self._of("router") + self._of("super"))
+        frozen = await self._step(FREEZE, self._of("storage"))
+        holdings = {
+            n: msgspec.msgpack.decode(x.holding, type=Holding) for n, x in frozen.items() if x.holding
+        }
+        # A process that was expelled without learning of it has missed writes.
+        views = [(each.position, each.state.members) for each in holdings.values()]
+        if router is not None:
+            views.append((router.hosts[0].position, state_of(Rubberband.decode(router.config)).members))
+        position, members = max(views, default=(-1, ()))
+        holdings = {node: each for node, each in holdings.items() if each.name in members}
+        if not holdings:
+            raise CrescandoError("no storage node holds any rows; start a new cluster and restore a backup")
+        state = max(holdings.values(), key=lambda each: each.position).state
+        self._require(node for node, _ in state.ring if node in nodes)
+        self._require(
+            x.node for x in resumed(self._file.spec, state, position, self._of("storage")).names.storages
+        )
+        report = assess(holdings)
+        if report.lost and not force:
+            raise CrescandoError(
+                f"no storage node holds {', '.join(report.lost)}; repeat with --force to recover the other rows"
+            )
+        plan = Plan(position, state, tuple(holdings), self._of("storage"))
+        await self._step(RESTORE, self._present, msgspec.msgpack.encode(plan))
+        await self._start(self._present)
+        return report
+
+    async def _resume(self) -> bool:
+        """Complete an attempt that has started some nodes, which have released their checkpoints."""
+        states = await self._step(ASK, self._present)
+        for attempt in {each.attempt for each in states.values() if each.step == START and not each.fault}:
+            waiting = [n for n, each in states.items() if (each.attempt, each.step) == (attempt, RESTORE)]
+            if waiting:
+                self._attempt = attempt
+                await self._start(waiting)
+                return True
+        return False
+
+    def _check_majority_is_lost(self, router: Described | None) -> None:
+        running = {host.process for each in self._present.values() for host in each.hosts if host.is_running}
+        if router is not None and 2 * len(running.intersection(router.routers)) > len(router.routers):
+            raise SpecError(
+                "a majority of the routers is running, so there is nothing to recover; see 'crescando status'"
+            )
+        # An unreachable router may still be serving.
+        self._require(
+            x.node for x in self._file.seats if x.role == "router" or (x.role == "super" and x.is_founding)
+        )
+
+    def _of(self, role: str) -> tuple[str, ...]:
+        return tuple(
+            seat.node for seat in self._file.seats if seat.role == role and seat.node in self._present
+        )
+
+    def _require(self, nodes: Iterable[str]) -> None:
+        absent = [node for node in nodes if node not in self._present]
+        if absent:
+            raise CrescandoError(
+                f"cannot reach {', '.join(absent)}; start each with 'crescando up --node NAME', and repeat this command"
+            )
+
+    async def _start(self, nodes: Iterable[str]) -> None:
+        # Routers start last, so that nothing is ordered while a storage node is still frozen.
+        for role in ("storage", "super", "router"):
+            await self._step(START, set(nodes).intersection(self._of(role)))
+
+    async def _step(self, step: int, nodes: Iterable[str], plan: bytes = b"") -> dict[str, Recovering]:
+        async def perform(node: str) -> tuple[str, Recovering]:
+            misses = 0
+            while misses < TRIES:
+                reply = await self._asking.request(node_of(node), Recover(self._attempt, step, plan))
+                misses = 0 if isinstance(reply, Recovering) else misses + 1
+                if isinstance(reply, Recovering):
+                    is_done = (reply.attempt, reply.step) == (self._attempt, step)
+                    if is_done and reply.fault:
+                        raise CrescandoError(
+                            f"recovery failed on {node}: {reply.fault}; correct this and repeat the command"
+                        )
+                    if is_done or step == ASK:
+                        return node, reply
+                await asyncio.sleep(POLL_S)
+            raise CrescandoError(
+                f"{node} stopped responding during the recovery; start it and repeat the command"
+            )
+
+        return dict(await asyncio.gather(*map(perform, nodes)))
