@@ -170,6 +170,38 @@ class RefusedError(OperationError):
         self.reason = reason
 
 
+MEMORY_FULL = "not enough memory for this write"
+"""Prefix of the refusal that clients raise as `MemoryFullError`; part of the wire protocol."""
+
+
+class MemoryFullError(RefusedError):
+    """A replica has no memory for a write that adds data. Reads and deletes still work.
+
+    ``applied`` is ``"no"``, or ``"partial"`` if a large insert was split and some parts were written.
+
+    Parameters
+    ----------
+    reason : str
+        The process that is short of memory, and the fix.
+    affected : int
+        The number of rows written by other parts of a split insert.
+    """
+
+    def __init__(self, reason: str, affected: int = 0) -> None:
+        super().__init__(reason)
+        self.affected = affected
+        self.applied = "partial" if affected else "no"
+
+    def __str__(self) -> str:
+        written = f" (other parts of it wrote {counted(self.affected, 'row')})" if self.affected else ""
+        return self.reason + written
+
+
+def refusal_error(reason: str) -> RefusedError:
+    """Return the exception for a router's refusal."""
+    return (MemoryFullError if reason.startswith(MEMORY_FULL) else RefusedError)(reason)
+
+
 class LostError(OperationError):
     """All replicas of a key range failed before confirming the operation. Its outcome is unknown."""
 

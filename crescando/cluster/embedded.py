@@ -30,6 +30,7 @@ from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
+from crescando.nodes.monitoring import Monitor
 from crescando.nodes.serving import Server
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
@@ -85,6 +86,7 @@ class Cluster(Administration):
         self._server: Server | None = None
         self._scanner = ScanThreads(1)
         self._processes = Processes(self._loop, self._transport, self._scanner)
+        self._monitor = Monitor.embedded(self._loop, self._processes)
         self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
         self._processes.on_disk_error = self._on_disk_error
         self._standbys = Standbys(
@@ -132,6 +134,18 @@ class Cluster(Administration):
         url = server.start(address)
         self._server = server
         return url
+
+    def serve_metrics(self, port: int = 9400, *, host: str = "127.0.0.1") -> str:
+        """Serve ``/metrics``, ``/healthz`` and ``/readyz`` until the store is closed; return the base URL.
+
+        Port 0 selects a free port. The endpoints are unauthenticated.
+
+        Raises
+        ------
+        SpecError
+            If the address is unusable, metrics are already served, or the ``metrics`` extra is missing.
+        """
+        return self._monitor.start(host, port)
 
     # Administration.
 
@@ -307,6 +321,7 @@ class Cluster(Administration):
         """Stop all processes and threads."""
         if self.on_shutdown is not None:
             self.on_shutdown()
+        self._monitor.stop()
         deadline_s = time.monotonic() + timeout_s
         self.leave(timeout_s)
         for backend in list(self._backends.values()):

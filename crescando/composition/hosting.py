@@ -13,6 +13,7 @@ from functools import partial
 from time import perf_counter, sleep
 from typing import Any
 
+from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import Name, identify
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DiskError
@@ -39,6 +40,7 @@ class Hosted:
     pump: Pump | None
     engine: Engine | None = None
     reason: str = ""
+    cycle_s: float = 0.0
 
     @property
     def is_running(self) -> bool:
@@ -47,6 +49,8 @@ class Hosted:
 
     def forget(self, reason: str) -> None:
         """Keep nothing of a process that has ended but why it did: what it held may be large."""
+        if isinstance(self.core, Storage):
+            BUDGET.leave(self.core.memory)
         self.core = self.pump = self.engine = None
         self.reason = reason
 
@@ -127,6 +131,9 @@ class Processes:
                     **hosted.engine.statistics(),
                     "pins": len(core.pins),
                     "queued": core.n_queued,
+                    "cycle_us": int(hosted.cycle_s * 1e6),
+                    "memory_bytes": core.memory.n_bytes,
+                    "memory_limit": core.memory.limit_bytes,
                     "is_full": int(core.memory.is_full),
                 }
             elif isinstance(core, Router):
@@ -152,9 +159,14 @@ class Processes:
         engine: Engine | None = None,
         *,
         ended: Callable[[], object] = lambda: None,
+        n_local: int = 1,
     ) -> None:
-        """Start a process; `ended` is called if it stops by itself."""
+        """Start a process; `ended` is called if it stops by itself.
 
+        `n_local` storage nodes share the memory of this host.
+        """
+        if isinstance(core, Storage) and engine is not None and not core.memory.is_limited:
+            BUDGET.join(core.memory, default_bytes(n_local, engine.statistics()["bytes"]))
         meter = self._meter
         if meter is not None:
             watch(meter, core)
@@ -163,7 +175,7 @@ class Processes:
             if hosted.engine is not None:
                 scan = partial(work.run, hosted.engine, perf_counter, worked_s)
                 self._scanner.submit(
-                    scan if meter is None else meter.scanning(scan), partial(self._executed, pump)
+                    scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump)
                 )
 
         def stopped(reason: str) -> None:
@@ -202,11 +214,12 @@ class Processes:
             hosted.pump.stop()
             hosted.forget(reason)
 
-    def _executed(self, pump: Pump, result: Any, error: Exception | None) -> None:
+    def _executed(self, hosted: Hosted, pump: Pump, result: Any, error: Exception | None) -> None:
         """Bring a cycle's end from the scanning thread into the loop."""
 
         def take() -> None:
             if error is None:
+                hosted.cycle_s += result.took_s
                 pump.executed(result)
             else:
                 # Whatever is not a function of operation and row must not be answered.

@@ -8,7 +8,7 @@ batching or the physical layout.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, NamedTuple, Protocol
+from typing import Any, NamedTuple, Protocol, runtime_checkable
 
 import msgspec
 import numpy as np
@@ -429,4 +429,13 @@ class Engine(Protocol):
 
         Staged rows and rows retained only for pins count towards ``bytes`` but not ``rows``.
         """
+        ...
+
+
+@runtime_checkable
+class Reclaiming(Protocol):
+    """An engine that retains the memory of deleted data until it is needed."""
+
+    def reclaim(self) -> None:
+        """Free that memory; called between cycles, and cheap if nothing has changed."""
         ...

@@ -158,10 +158,10 @@ class StorageLimits:
         Time a range transfer waits for a connection to its sender before the ring change is dropped.
         Should exceed the time needed to declare the sender failed.
     memory_bytes : int
-        Memory limit for rows, strings, queued work and results together. A process that exceeds it
-        stops and is treated as failed. Unlimited by default.
+        Memory limit for rows, strings, snapshots and incoming ranges. The default value selects a limit
+        from the host's RAM, cgroup and rlimits.
     memory_watermark : float
-        Fraction of ``memory_bytes`` above which the process reports to the supers that it is full.
+        Fraction of ``memory_bytes`` above which writes that add data fail with ``MemoryFullError``.
     lease_s : float
         Duration of the lease under which the process serves reads that bypass the log, counted from its
         request to the leader. A cluster overrides this value with half of ``super_.suspicion_s``.

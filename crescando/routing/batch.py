@@ -28,6 +28,9 @@ I64 = NDArray[np.int64]
 CONFIG = int(MessageKind.CONFIG)
 """As it stands in a column; an enumeration's member costs ten times a number there."""
 
+GROWS = 1 << 31
+"""Set in the replica offset of a write that may add data, because routers do not decode payloads."""
+
 _MEMBERS = {int(kind): kind for kind in MessageKind}
 _KINDS = bytes(_MEMBERS)
 _UINT8, _UINT32, _UINT64, _INT64 = map(np.dtype, (np.uint8, np.uint32, np.uint64, np.int64))
@@ -63,7 +66,7 @@ class Message(msgspec.Struct, frozen=True):
     ranges : tuple of KeyRange
         Disjoint closed ring ranges that a data message can touch.
     replica_offset : int
-        A random number that spreads reads across replicas.
+        A random number that spreads reads across replicas. The top bit is set if a write may add data.
     payload : bytes
         The encoded configuration message, or opaque bytes for a data message.
     """

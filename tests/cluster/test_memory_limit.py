@@ -1,36 +1,169 @@
-"""A replica with too little memory stops itself; the store goes on, with every acknowledged write."""
+"""A full store refuses writes that add data, serves everything else, and loses nothing."""
 
-from __future__ import annotations
+import contextlib
+import pickle
+
+import numpy as np
+import pytest
 
 import crescando
 from crescando import agg
-from crescando.roles.storage.scheduler.backpressure import Memory
-from tests.cluster.stores import COUNTERS
-from tests.cluster.test_failures import replicas_agree, wait_for
+from crescando.composition import hosting
+from crescando.composition.memory_budget import MemoryBudget
+from crescando.errors import MemoryFullError
+from crescando.routing.rubberband.happenings import Dropped
+from crescando.spec import ClusterSpec, HealingPolicy, RouterLimits, StorageLimits, SuperTiming
+from tests.cluster.test_failures import wait_for
+from tests.durability.sample import stage
 
-MIB = 1 << 20
-N_ROWS, N_WRITES = 4_096, 30
+LIMIT = 1_000_000
 
 
-def test_the_smallest_of_three_replicas_stops_and_nothing_is_lost() -> None:
-    with crescando.open(routers=1, storages=3, replication=3, supers=1, seed=1) as store:
-        table = store.create_table(COUNTERS)
-        small, *others = store.cluster.status().storages
-        store.cluster._processes[small.process].core.memory = Memory(MIB // 2, 0.8)
-        for other, n_bytes in zip(others, (64 * MIB, 256 * MIB), strict=True):
-            store.cluster._processes[other.process].core.memory = Memory(n_bytes, 0.8)
+def rows(first, n=50, width=1000):
+    keys = list(range(first, first + n))
+    return {"k": keys, "n": [0] * n, "s": [str(key).ljust(width) for key in keys]}
 
-        writes = []
-        for first in range(0, N_WRITES * N_ROWS, N_ROWS):
-            keys = list(range(first, first + N_ROWS))
-            writes.append(table.insert({"k": keys, "v": keys}))
-        assert [write.result().affected for write in writes] == [N_ROWS] * N_WRITES
 
-        wait_for(lambda: not store.cluster.status().storages[0].is_alive, "the smallest stops")
-        assert "memory is exhausted" in store.cluster.status().storages[0].reason
-        assert [status.is_alive for status in store.cluster.status().storages] == [False, True, True]
-        n = N_WRITES * N_ROWS
-        assert table.aggregate(n=agg.count(), total=agg.sum("v")).rows() == [(n, n * (n - 1) // 2)]
-        replicas_agree(store)
-        found = store.cluster.statistics()
-        assert [found[str(other.process)]["is_full"] for other in others] == [0, 0]
+def open_store(path=None, limit=LIMIT, **settings):
+    storage = StorageLimits(memory_bytes=limit) if limit else StorageLimits()
+    timing = SuperTiming(suspicion_s=120.0, ping_s=0.05)
+    return crescando.open(path, spec=ClusterSpec(storage=storage, super_=timing, **settings), timeout_s=120)
+
+
+def create(store, name="t"):
+    return store.create_table(name, like=rows(0), primary_key="k")
+
+
+def count(table):
+    return table.aggregate(n=agg.count()).rows()[0][0]
+
+
+def accepts(table, data):
+    try:
+        table.insert(data).result()
+    except MemoryFullError:
+        return False
+    return True
+
+
+def fill(table):
+    """Insert until a write is refused, and return the number of rows written."""
+    return next(first for first in range(0, 10_000, 50) if not accepts(table, rows(first)))
+
+
+def used(store):
+    return [each["bytes"] for each in store.cluster.statistics().values() if "memory_limit" in each]
+
+
+def test_only_growing_writes_are_refused_and_none_reappears(tmp_path):
+    with open_store(tmp_path, storages=2, replication=2) as store:
+        table = create(store)
+        n = fill(table)
+        assert 0.7 * LIMIT < 1000 * n < LIMIT
+        with store.transaction() as block:
+            block.table("t").delete("k = 1")
+            block.table("t").insert(rows(n, 1))
+        refused = [block.handle, table.insert(rows(n, 1)), table.upsert(rows(n, 1))]
+        refused += table.prepare_update("k = ?", "s = s || 'x'").many([(key,) for key in range(20)])
+        for handle in refused:
+            for wait in (handle.stable, handle.result):
+                with pytest.raises(MemoryFullError, match=r"storage/s\d.* is full; delete rows") as caught:
+                    wait()
+                assert caught.value.applied == "no"
+        load = store.begin_load("t", job="more")
+        with pytest.raises(MemoryFullError):
+            stage(store, load, 0, rows(n))
+        load.abort()
+        assert table.update(None, "n = n + 1").result().affected == n
+    with open_store(tmp_path, storages=2, replication=2) as store:
+        table = store.table("t")
+        assert table.select(order_by="k").rows() == [(k, 1, str(k).ljust(1000)) for k in range(n)]
+        wait_for(lambda: store.cluster.config().headroom.full, "it is still full")
+        table.delete("k % 5 = 0").result()
+        wait_for(lambda: accepts(table, rows(n, 1)), "writes resume")
+        assert table.select("s", order_by="k").column("s")[:-1] == [
+            str(k).ljust(1000) for k in range(n) if k % 5
+        ]
+
+
+@pytest.mark.parametrize("remedy", ["delete", "drop", "expand"])
+def test_writes_resume_when_there_is_room(remedy):
+    with open_store() as store:
+        table, other = create(store), create(store, "other")
+        n = fill(table)
+        if remedy == "delete":
+            table.delete("k >= 0").result()
+        elif remedy == "drop":
+            store.drop_table("t")
+        else:
+            store.cluster.expand(store.cluster.start_storage(timeout_s=120)).result()
+            assert count(table) == n
+        wait_for(lambda: accepts(other, rows(0)), "writes resume")
+        assert max(used(store)) < 0.6 * LIMIT
+
+
+def test_deleting_a_few_numeric_rows_frees_their_memory():
+    values = np.random.default_rng(1).integers(1 << 62, size=8000)
+    with open_store() as store:
+        table = store.create_table("t", like={"k": [1], "v": [1]}, primary_key="k")
+        table.insert({"k": np.arange(8000), "v": values}).result()
+        (before,) = used(store)
+        table.delete("k < 1000").result()
+        wait_for(lambda: used(store)[0] < 0.9 * before, "the memory is freed")
+        assert table.select("v", order_by="k").column("v") == values[1000:].tolist()
+
+
+def test_pipelined_inserts_are_either_written_or_refused():
+    with open_store(storages=2, replication=2, router=RouterLimits(sender_bytes=100_000)) as store:
+        table, written = create(store), []
+        for first, handle in [(first, table.insert(rows(first))) for first in range(0, 30_000, 50)]:
+            with contextlib.suppress(MemoryFullError):
+                written += range(first, first + handle.result().affected)
+        assert 700 < len(written) < 30_000
+        assert table.select("k", order_by="k").column("k") == written
+        assert len(used(store)) == 2
+
+
+def test_a_huge_insert_reports_what_it_wrote():
+    with open_store(limit=4 * LIMIT) as store:
+        table = create(store)
+        wait_for(lambda: store.cluster.config().headroom.limits, "the limit is known")
+        with pytest.raises(MemoryFullError, match="write less at once") as caught:
+            table.insert(rows(0, 5000)).result()
+        assert (caught.value.applied, count(table)) == ("no", 0)
+        handle = table.insert(rows(0, 250_000, 200))
+        for wait in (handle.stable, handle.result):
+            with pytest.raises(MemoryFullError) as caught:
+                wait()
+            error = pickle.loads(pickle.dumps(caught.value))
+            assert (error.applied, error.affected) == ("partial", count(table))
+
+
+def test_healing_waits_until_the_survivors_have_room():
+    healing = HealingPolicy("shrink", delay_s=0.05, shrink_after_s=0.01)
+    with open_store(storages=3, replication=2, healing=healing) as store:
+        table = create(store)
+        n = fill(table)
+        supervisor = store.cluster._processes[store.cluster.status().supers[0].process].core
+        victim = store.cluster.status().storages[0].process
+        wait_for(lambda: supervisor.has_heard(victim), "its failure can be detected")
+        store.cluster.kill(victim)
+        dropped = next(x.what for x in store.cluster.events(timeout_s=120) if isinstance(x.what, Dropped))
+        assert "memory watermark" in dropped.reason
+        assert (count(table), len(used(store))) == (n, 2)
+        table.delete("k >= 300").result()
+        wait_for(lambda: not store.cluster.config().failed, "the ring is healed")
+        wait_for(lambda: accepts(table, rows(n)), "writes resume")
+        assert count(table) == 350
+
+
+def test_stores_of_one_process_share_the_default_limit(monkeypatch):
+    monkeypatch.setattr(hosting, "BUDGET", MemoryBudget())
+    monkeypatch.setattr(hosting, "default_bytes", lambda *_: LIMIT)
+    with open_store(limit=None) as store:
+        table = create(store)
+        with open_store(limit=None) as neighbour:
+            assert fill(create(neighbour)) > 700
+            wait_for(lambda: store.cluster.config().headroom.full, "the budget is used up")
+            assert not accepts(table, rows(0))
+        wait_for(lambda: accepts(table, rows(0)), "writes resume")

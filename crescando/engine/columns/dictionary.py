@@ -18,7 +18,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.pages import fresh_array
+from crescando.engine.columns.pages import with_room
 from crescando.engine.columns.string_heap import NARROW_BYTES, Text, Texts, narrowed, offsets_of
 from crescando.engine.kernels.borders import LENGTH_MAX, end_of, group_bytes, note_texts
 from crescando.engine.kernels.texts import HEAP_ROOM, load_prefixes, sort_slices
@@ -37,8 +37,8 @@ DECODED_MAX = 4_096
 """A pool of so few texts keeps them as Python objects, once they were asked for; larger ones have
 their borders in groups."""
 
-_SPARE = 8
-"""Arrays that must grow become so many times as large as is wanted."""
+_COPY_BYTES = 1 << 20
+"""A pool is rebuilt in steps of about this size, which bounds temporary memory."""
 
 _FULL = 5
 """So many sixths of the hash table's slots are used before it is made larger."""
@@ -258,16 +258,16 @@ class Pool:
         begin = self._end
         end = begin + int(lengths.sum())
         self.longest = max(self.longest, int(lengths.max(initial=0)))
-        self._heap = _with_room(self._heap, begin, end + HEAP_ROOM)
+        self._heap = with_room(self._heap, begin, end + HEAP_ROOM)
         in_groups = first > DECODED_MAX and self.longest <= LENGTH_MAX and end < NARROW_BYTES
         if in_groups != (self._offsets.dtype == np.uint8):
             self._regroup(in_groups)
         if in_groups:
-            self._offsets = _with_room(self._offsets, group_bytes(first), group_bytes(n))
+            self._offsets = with_room(self._offsets, group_bytes(first), group_bytes(n))
             return begin
         if end >= NARROW_BYTES:
             self._offsets = self._offsets.astype(np.int64, copy=False)
-        self._offsets = _with_room(self._offsets, first + 1, n + 1)
+        self._offsets = with_room(self._offsets, first + 1, n + 1)
         return begin
 
     def _regroup(self, in_groups: bool) -> None:
@@ -334,8 +334,11 @@ class Pool:
     def _append(self, heap: U8, starts: I64, lengths: I64) -> None:
         """Add texts that are new and distinct."""
         first, begin = self._n_texts, self._make_room(lengths)
-        copied = kernels.active().texts.gather_slices(heap, starts, lengths)
-        self._heap[begin : begin + len(copied)] = copied
+        cuts, at = np.flatnonzero(np.diff(np.cumsum(lengths) // _COPY_BYTES)) + 1, begin
+        for some in zip(np.split(starts, cuts), np.split(lengths, cuts), strict=True):
+            copied = kernels.active().texts.gather_slices(heap, *some)
+            self._heap[at : at + len(copied)] = copied
+            at += len(copied)
         note_texts(self._offsets, first, begin, lengths)
         self._n_texts = first + len(lengths)
         self._texts = None
@@ -462,19 +465,6 @@ def _size_for(n_texts: int) -> int:
 def _size_for_about(n_texts: int) -> int:
     """Give how many slots are enough for so many texts, and for a few more than that."""
     return max(5 * n_texts // 4, _SLOTS_MIN)
-
-
-def _with_room(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
-    """Give an array with room for `wanted` items, of which the first `used` are kept.
-
-    Pages that were never written take no memory, so that several times as much
-    costs little and copying stays rare.
-    """
-    if wanted <= len(array):
-        return array
-    larger = fresh_array(max(_SPARE * wanted, 16), array.dtype, wanted)
-    larger[:used] = array[:used]
-    return larger
 
 
 def unify_order(

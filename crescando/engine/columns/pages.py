@@ -21,6 +21,29 @@ _HUGE_BYTES = 1 << 24
 """Of which so much is expected is in large pages, where the system has them: texts that are taken
 from here and there are found faster, and an eighth at most is in memory in vain (measured)."""
 
+_SPARE_BYTES = 1 << 22
+"""Small arrays grow eightfold, up to this much unused capacity; larger ones double."""
+
+_DOUBLING_BYTES = 1 << 28
+"""Above this size, growth tapers to one half."""
+
+
+def with_room(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
+    """Return an array with capacity for `wanted` items that keeps the first `used`.
+
+    Unused capacity is not resident, but counts against rlimits and the kernel's overcommit limit.
+    """
+    if wanted <= len(array):
+        return array
+    n_bytes = wanted * array.itemsize
+    spare = max(min(7 * n_bytes, _SPARE_BYTES), min(n_bytes, _DOUBLING_BYTES), n_bytes // 2)
+    try:
+        larger = fresh_array(max(wanted + spare // array.itemsize, 16), array.dtype, wanted)
+    except MemoryError:
+        larger = fresh_array(wanted + wanted // 16, array.dtype, wanted)
+    larger[:used] = array[:used]
+    return larger
+
 
 def fresh_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:
     """Give an array of which nothing is in memory before it is written; it holds anything.

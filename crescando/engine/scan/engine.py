@@ -34,7 +34,7 @@ from crescando.engine.scan.write.writer import Tally
 from crescando.engine.statement.arcs import check_held, checked_arcs
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, Members, Plain, by_shape, last_position, merge
-from crescando.engine.statement.shape import Column, Shape
+from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.table import Table
 from crescando.engine.validate import StaleShape, validate_parameters
@@ -247,6 +247,12 @@ class ScanEngine:
             if table.shares_pools:
                 self._untidy.add(table_id)
 
+    def reclaim(self) -> None:
+        """Free the memory of deleted rows and unused strings; see `Reclaiming`."""
+        for table_id, table in self._tables.items():
+            if table.reclaim():
+                self._samples.pop(table_id, None)
+
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
         """Return the plan of an operation; see `Engine.explain`."""
         table = self._tables.get(shape.table)
@@ -357,6 +363,9 @@ class ScanEngine:
             cycle.scan(self._block_rows, self._workers, cancelled)
             cycle.finish(answers, self._workers)
         sample.note_changed(cycle.n_dirty)
+        if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
+            # Even a write that changes no row may have added strings.
+            table.n_changed += cycle.n_dirty + 1
         self._counters["dirty_rows"] += cycle.n_dirty
         self._counters["rows_scanned"] += n_stored
 

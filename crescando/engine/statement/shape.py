@@ -168,6 +168,13 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
         """Whether a read returns groups or aggregates instead of rows."""
         return bool(self.aggregates or self.group_by)
 
+    @property
+    def may_grow(self) -> bool:
+        """Whether the statement may add rows, strings or byte strings."""
+        if self.assignments:
+            return any(each.term.type.is_textual for each in self.assignments)
+        return bool(self.columns)
+
     def encode(self) -> bytes:
         """Return the canonical encoding."""
         return _ENCODER.encode(self)

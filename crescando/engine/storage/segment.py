@@ -370,32 +370,38 @@ class Segment(Stored):
         """Whether so many rows are dead that the others should move together."""
         return self.n_dead * 4 > self.n_rows
 
-    def compact(self) -> None:
-        """Move the live rows together."""
-        if not self.n_dead:
+    @property
+    def n_wasted(self) -> int:
+        """The number of resident row slots that hold no live row."""
+        return max(self.n_rows, self._n_touched) - self.n_rows + self.n_dead
+
+    def compact(self, *, release: bool = False) -> None:
+        """Move the live rows together; with `release` into new arrays, which frees the unused pages."""
+        if not (self.n_dead or release):
             return
         kept = self.live_rows().nonzero()[0]
         moved = {column_id: lane[kept] for column_id, lane in self.data.items() if isinstance(lane, Counted)}
         for column_id, lane in self.data.items():
             if isinstance(lane, Narrowed):
-                self.data[column_id] = lane.of(self._compacted(lane.numbers, kept))
+                self.data[column_id] = lane.of(self._compacted(lane.numbers, kept, release))
             elif not isinstance(lane, Packed):
-                self.data[column_id] = self._compacted(lane, kept)
+                self.data[column_id] = self._compacted(lane, kept, release)
         for column_id, bits in self.valid.items():
             valid = bits[kept]
             if self._is_shared(bits.packed):
                 bits = self.valid[column_id] = Bits.of(self.capacity, True)
             bits.put(slice(0, len(kept)), valid)
         if self._positions is not None:
-            self._positions = self._compacted(self._positions, kept)
+            self._positions = self._compacted(self._positions, kept, release)
         self.alive = None
-        self._n_touched = max(self._n_touched, self.n_rows)
+        self._n_touched = 0 if release else max(self._n_touched, self.n_rows)
         self.n_rows, self.n_dead = len(kept), 0
         for column_id, codes in moved.items():
             self.data[column_id] = self._recoded(column_id, codes, code_dtype(int(codes.max(initial=0)) + 1))
 
-    def _compacted(self, array: NDArray[Any], kept: I64) -> NDArray[Any]:
-        target = np.empty((self.capacity, *array.shape[1:]), array.dtype) if self._is_shared(array) else array
+    def _compacted(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
+        is_new = release or self._is_shared(array)
+        target = np.empty((self.capacity, *array.shape[1:]), array.dtype) if is_new else array
         target[: len(kept)] = array[kept]
         return target
 

@@ -30,6 +30,12 @@ U64 = NDArray[np.uint64]
 POOL_TEXTS_MIN = 4_096
 """Smaller pools are not looked at for unused texts."""
 
+WASTE = 1 / 32
+"""When memory is short, a segment or pool is rewritten if that frees this fraction of it."""
+
+SEARCH_ROWS = 1 << 14
+"""When memory is short, each changed row pays for searching this many rows for unused strings."""
+
 RESERVED_ROWS = 1 << 18
 """Reserved keys are looked at in so many rows at a time."""
 
@@ -134,11 +140,15 @@ class Table(Holding):
         self.key_ids = key_ids(schema)
         self.hidden: dict[str, Hidden] = {}
         self.n_collections = 0
+        self.n_changed = 0
+        """Roughly how many rows may have left unused strings since the last `reclaim`."""
         self._pool_sizes: dict[int, int] = {}
         self._is_beside = kin is not None
         self._beside: WeakSet[Table] = WeakSet()
         if kin is not None:
             kin._beside.add(self)
+            # An aborted transfer leaves its strings in the shared pools.
+            kin.look_for_texts()
 
     @property
     def arcs(self) -> tuple[KeyRange, ...]:
@@ -214,6 +224,7 @@ class Table(Holding):
     def look_for_texts(self) -> None:
         """Have texts that went with rows be looked for, even if no new ones come."""
         self._pool_sizes.clear()
+        self.n_changed += self.n_stored + 1
 
     def adopt(self, other: Table) -> None:
         """Take over the arcs and segments of a table that was made beside this one.
@@ -295,16 +306,34 @@ class Table(Holding):
                 if len(pool) > self._pool_sizes.get(column_id, POOL_TEXTS_MIN):
                     self._collect(column_id, pool)
 
+    def reclaim(self) -> bool:
+        """Free the memory of deleted rows and unused strings; True if rows may have moved.
+
+        Call between cycles only.
+        """
+        wasteful = [each for each in self.all_segments() if each.n_wasted > WASTE * each.n_rows]
+        for segment in wasteful:
+            segment.compact(release=True)
+            self.n_compactions += 1
+        if wasteful:
+            self.compact_segments()
+        n_collections = self.n_collections
+        if self.n_changed * SEARCH_ROWS > self.n_stored and not self.shares_pools:
+            self.n_changed = 0
+            for column_id, pool in self.pools.items():
+                self._collect(column_id, pool, is_short=True)
+        return bool(wasteful) or self.n_collections > n_collections
+
     @property
     def shares_pools(self) -> bool:
         """Whether codes have a meaning elsewhere, too."""
         return self._is_beside or bool(self._beside)
 
-    def _collect(self, column_id: int, pool: Pool) -> None:
+    def _collect(self, column_id: int, pool: Pool, *, is_short: bool = False) -> None:
         """Drop the texts of a column that no row has, if they are more than half of all.
 
         Rows change their codes, which nobody sees. Looking at all rows is paid for
-        by the texts that came since the last time.
+        by the texts that came since the last time. If memory `is_short`, the threshold is `WASTE`.
         """
         used = np.zeros(len(pool), np.bool_)
         for segment in self._every_segment():
@@ -315,16 +344,16 @@ class Table(Holding):
             if valid is not None:
                 rows = rows & valid[: segment.n_rows]
             used[segment.data[column_id][: segment.n_rows][rows]] = True
-        # A code must exist for rows that are NULL.
-        used[0] |= not used.any()
         kept = used.nonzero()[0]
-        if 2 * len(kept) < len(pool):
+        is_wasteful = is_short and pool.bytes_of((~used).nonzero()[0]) > WASTE * pool.text_bytes
+        if is_wasteful or 2 * max(1, len(kept)) < len(pool):
             codes = np.zeros(len(pool), np.int32)
             codes[kept] = np.arange(len(kept), dtype=np.int32)
             for segment in self._every_segment():
                 if column_id in segment.data:
                     segment.recode(column_id, codes, code_dtype(len(kept)))
-            pool = self.pools[column_id] = pool.rebuilt(kept)
+            # A new pool has the code that NULL rows need.
+            pool = self.pools[column_id] = pool.rebuilt(kept) if len(kept) else Pool(binary=pool.binary)
             self.n_collections += 1
         self._pool_sizes[column_id] = max(2 * len(kept), 3 * len(pool) // 2, POOL_TEXTS_MIN)
 

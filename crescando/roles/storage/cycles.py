@@ -12,10 +12,11 @@ from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any
 
-from crescando.engine.base import Cancelled, Engine, Explained, Results
+from crescando.engine.base import Cancelled, Engine, Explained, Reclaiming, Results
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.messages import Weighs
+from crescando.roles.limits import UNLIMITED
 from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Hand, Make, Moved
 from crescando.roles.storage.bulk.pin_worker import PinsDone, PinWork, TakePin
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
@@ -108,6 +109,8 @@ class Execution:
     copies: CopyWork = field(default_factory=CopyWork)
     pins: PinWork = field(default_factory=PinWork)
     journal: Journal | None = None
+    reclaim_bytes: int = UNLIMITED
+    """The measured size above which the engine must free the memory of deleted data."""
 
     def run(
         self,
@@ -157,9 +160,10 @@ class Execution:
         n_bytes, pinned_bytes = 0, None
         if self.weighs:
             counted = engine.statistics()
-            pinned_bytes = counted["pinned_bytes"]
-            n_bytes = sum(each.n_bytes for each in results) + counted["bytes"]
-            n_bytes += moved.n_bytes + pinned.n_bytes
+            if counted["bytes"] + moved.n_bytes > self.reclaim_bytes and isinstance(engine, Reclaiming):
+                engine.reclaim()
+                counted = engine.statistics()
+            n_bytes, pinned_bytes = counted["bytes"] + moved.n_bytes, counted["pinned_bytes"]
         return Executed(
             tuple(results),
             self.upto,
@@ -192,7 +196,7 @@ class Executed:
     worked_s : float
         What of it its thread computed, and did not wait for a core or the interpreter.
     n_bytes : int
-        What the engine and these results hold, if that was to be told.
+        What the engine and incoming ranges hold, if that was to be told.
     pinned_bytes : int or None
         What of it is there for pins only, if that was to be told.
     told : tuple of (Question, Explained)

@@ -10,11 +10,12 @@ suspect, trust         supers, about another member
 create, drop, alter    clients and supers
 reconfigure            clients with the right to administer (a router that
                        finds it lacking puts a `Denied` in its place) and
-                       supers, planned for the present layout
+                       supers, planned for the present layout; a storage
+                       process, to give up its own position
 ready                  the receiver of a copy under way
 drop                   such clients, supers, and who sends or receives in a change
 steps of loads         clients; that a lease is over supers, that a load is here storage processes
-sync                   storage processes
+sync, headroom         storage processes
 pin                    clients, of tables that exist
 =====================  ====================================================
 
@@ -28,8 +29,10 @@ from __future__ import annotations
 from crescando.errors import RemoteProtocolError
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband.catalog import Catalog
 from crescando.routing.rubberband.changes import Changes, begun, place_of
+from crescando.routing.rubberband.keyspace import Contract, Replace
 from crescando.routing.rubberband.loads import Loads
 from crescando.routing.rubberband.membership import ROLES, Membership
 from crescando.routing.rubberband.messages import (
@@ -101,8 +104,9 @@ def admitted(
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supers may")
             catalog.after(body)
-        case Reconfigure(_, _, predecessor):
-            if sender.role == "storage":
+        case Reconfigure(asked, _, predecessor):
+            is_handover = isinstance(asked, Replace | Contract) and asked.process == sender
+            if sender.role == "storage" and not is_handover:
                 raise Refusal(f"{sender} may not change the keyspace: only clients and supers may")
             if predecessor != layout:
                 raise Refusal("the change was planned for an outdated layout; plan again")
@@ -120,6 +124,9 @@ def admitted(
         case Sync():
             if sender.role != "storage":
                 raise Refusal(f"{sender} cannot synchronize logs: it is not a storage process")
+        case ReportHeadroom():
+            if sender.role != "storage":
+                raise Refusal(f"{sender} cannot report memory: it is not a storage process")
         case Denied(reason):
             raise Refusal(reason)
         case _:

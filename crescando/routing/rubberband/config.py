@@ -21,6 +21,7 @@ import numpy as np
 from crescando.errors import RemoteProtocolError, SpecError
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
+from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.catalog import EMPTY_CATALOG, Catalog
 from crescando.routing.rubberband.changes import Changes, begun, place_of, receivers, settled, target_of
@@ -71,6 +72,8 @@ class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6")
     layout: MessageId | None
     changes: Changes
     loads: Loads
+    headroom: Headroom = NO_SHORTAGE
+    retired: tuple[str, ...] = ()
 
 
 # An enumeration's member costs ten times a name of the module.
@@ -104,6 +107,10 @@ class Rubberband:
         The changes of the keyspace under way, in the order in which they end.
     loads : Loads
         The atomic loads under way, and what jobs have committed.
+    headroom : Headroom
+        The storage processes that are short of memory.
+    retired : tuple of str
+        The storage and super nodes that left on purpose and have not rejoined, sorted.
 
     Notes
     -----
@@ -116,6 +123,8 @@ class Rubberband:
     layout: MessageId | None = None
     changes: Changes = ()
     loads: Loads = NO_LOADS
+    headroom: Headroom = NO_SHORTAGE
+    retired: tuple[str, ...] = ()
     _memo: _Memo = field(init=False, compare=False, repr=False, default_factory=_Memo)
 
     @classmethod
@@ -295,7 +304,8 @@ class Rubberband:
         if outcome is not None:
             n = stop - start
             return Routes(np.zeros(n, np.int64), (outcome,) if n else ())
-        return route_run(self._cover(), self.catalog, batch, start, stop)
+        routes = route_run(self._cover(), self.catalog, batch, start, stop)
+        return self.headroom.filter_all(routes, batch, start, stop)
 
     def encode(self) -> bytes:
         """Give the canonical encoding."""
@@ -314,6 +324,8 @@ class Rubberband:
                     self.layout,
                     self.changes,
                     self.loads,
+                    self.headroom,
+                    self.retired,
                 )
             )
         return self._memo.encoded
@@ -339,7 +351,16 @@ class Rubberband:
             frozenset(encoded.supers),
             frozenset(encoded.votes),
         )
-        return cls(ring, membership, encoded.catalog, encoded.layout, encoded.changes, encoded.loads)
+        return cls(
+            ring,
+            membership,
+            encoded.catalog,
+            encoded.layout,
+            encoded.changes,
+            encoded.loads,
+            encoded.headroom,
+            encoded.retired,
+        )
 
     def digest(self) -> bytes:
         """Give the 16-byte digest of the canonical encoding."""
@@ -362,7 +383,7 @@ class Rubberband:
         arcs = self.ring.mask(message.ranges)
         if message.kind is _READ:
             return self._cover().read(arcs, message.replica_offset)
-        return self._cover().write(arcs)
+        return self.headroom.filter(self._cover().write(arcs), message)
 
     def _unroutable(self, sender: ProcessId) -> Route | None:
         """Say where all data messages of a sender go alike, or None if each has its own route."""
@@ -422,6 +443,9 @@ class Rubberband:
                 catalog = self.catalog.after(body)
                 loads = self.loads.without_tables(catalog.tables)
                 return self._sharing(replace(self, catalog=catalog, loads=loads)), frozenset()
+            case ReportHeadroom():
+                after = replace(self, headroom=self.headroom.after(message.sender, body))
+                return (self if after == self else self._sharing(after)), frozenset()
             case Reconfigure():
                 changes, layout = begun(body, at, self.ring, changes, membership), at
             case Ready(wanted, copy):
@@ -434,7 +458,12 @@ class Rubberband:
                 return (
                     self if loads == self.loads else self._sharing(replace(self, loads=loads))
                 ), frozenset()
-        return self._settled(changes, membership, layout, at)
+        after, gone = self._settled(changes, membership, layout, at)
+        if isinstance(body, Join | Leave) and body.process.role != "client":
+            known, node = set(self.retired), {body.process.node}
+            retired = known | node if isinstance(body, Leave) else known - node
+            after = self._sharing(replace(after, retired=tuple(sorted(retired))))
+        return after, gone
 
     def _settled(
         self, changes: Changes, membership: Membership, layout: MessageId | None, at: MessageId
@@ -444,7 +473,10 @@ class Rubberband:
         gone = frozenset(process for process in self.members() if process not in membership)
         if is_new_layout or len(changes) < len(self.changes):
             layout = at
-        after = replace(self, ring=ring, membership=membership, layout=layout, changes=left)
+        headroom = self.headroom.among(membership.storages)
+        after = replace(
+            self, ring=ring, membership=membership, layout=layout, changes=left, headroom=headroom
+        )
         return (self if after == self else self._sharing(after)), gone
 
     def _sharing(self, after: Self) -> Self:

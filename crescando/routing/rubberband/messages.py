@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from crescando.errors import RemoteProtocolError
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband.keyspace import Copy, Transformation
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
@@ -260,7 +261,17 @@ LoadMessage = (
     | ExpireLoad
 )
 ConfigMessage = (
-    Join | Leave | Suspect | Trust | CatalogMessage | KeyspaceMessage | LoadMessage | Pin | Sync | Denied
+    Join
+    | Leave
+    | Suspect
+    | Trust
+    | CatalogMessage
+    | KeyspaceMessage
+    | LoadMessage
+    | Pin
+    | Sync
+    | Denied
+    | ReportHeadroom
 )
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")

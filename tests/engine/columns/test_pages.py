@@ -31,3 +31,18 @@ def test_array_is_usable(monkeypatch, mapping, flags):
     array = pages.fresh_array(n, np.dtype(np.int64), n)
     array[:] = 3
     assert array.sum() == 3 * n
+
+
+@pytest.mark.parametrize(("available", "expected"), [(1 << 40, 6 << 30), (5 << 30, 17 << 28)])
+def test_a_large_array_reserves_little_more_than_it_needs(monkeypatch, available, expected):
+    granted = []
+
+    def allocate(n, dtype, n_expected):
+        if n > available:
+            raise MemoryError
+        granted.append(n)
+        return np.zeros(3, dtype)
+
+    monkeypatch.setattr(pages, "fresh_array", allocate)
+    assert pages.with_room(np.ones(3, np.uint8), 2, 4 << 30).tolist() == [1, 1, 0]
+    assert granted == [expected]

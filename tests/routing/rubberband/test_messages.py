@@ -5,6 +5,7 @@ import random
 import pytest
 
 from crescando.errors import RemoteProtocolError
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband import (
     AddColumn,
     ConfigMessage,
@@ -24,6 +25,8 @@ from tests.routing.worlds import CLIENT, schema, storage
 EVERY_KIND: tuple[ConfigMessage, ...] = (
     Join(storage(1)),
     Leave(CLIENT),
+    ReportHeadroom(0),
+    ReportHeadroom(None),
     Suspect(storage(2)),
     Trust(storage(2)),
     CreateTable(schema("t")),

@@ -206,7 +206,7 @@ class Incoming:
 
     def _obstacle(self, now_s: float, is_full: bool) -> str:
         if is_full and self.has_begun and self.missing:
-            # Else it would go on until it has to stop, and take along what it serves.
+            # Running out of memory would also lose the ranges that it already serves.
             return (
                 f"{self.receiver} is above its memory watermark; move less data to it, or raise "
                 "storage.memory_bytes"

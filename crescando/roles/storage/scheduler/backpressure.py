@@ -1,19 +1,24 @@
-"""How much memory a storage process holds, against how much it may.
+"""Backpressure of a storage process: on queued work, and on memory.
 
-Rules of the file: what is delivered is executed everywhere, so memory never refuses it.
-Above the watermark a process says so; at the limit it stops, as one that fails, and the
-others go on. How full one is is nobody else's business: no answer depends on it.
+Withholding confirmations exhausts the senders' credit but delays the stability of all operations, and a
+process that never confirms is voted out. So they are withheld only briefly.
 
-When to withhold confirmations because too much work waits.
-
-Rules of the file: withholding slows down whoever sends, by the routers' credit, and delays
-the stability of everybody's operations; so it lasts a moment only. A process that never
-confirmed while it is kept busy would be taken for one that does not get on, and voted out.
+A delivered write is always executed, or replicas would diverge. A process that is short of memory reports
+its headroom in the log, and the routers refuse writes from that position on (`routing.headroom`).
 """
 
 from __future__ import annotations
 
+from collections.abc import Callable
+
+from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import UNLIMITED
+
+MEASURE_S = 0.25
+"""Interval between measurements far from the watermark; each visits every segment."""
+
+EXPANSION = 8
+"""Assumed bound on the stored bytes per byte of a write, until the next measurement."""
 
 HOLD_S = 0.5
 """How long confirmations are withheld at a time; far below what routers call a lag."""
@@ -55,42 +60,81 @@ class Restraint:
 
 
 class Memory:
-    """What one process holds.
+    """The memory use and limit of one storage process.
 
     Parameters
     ----------
     bytes_max : int
-        Above so many it stops.
+        The limit.
     watermark : float
-        Share of that from which it calls itself full.
+        The fraction of the limit above which the process is full.
 
     Attributes
     ----------
     n_bytes : int
-        What it held when it looked last: rows, texts, work and answers.
+        The size of its rows, strings, snapshots and incoming ranges at the last measurement.
+    share : callable or None
+        Returns the current limit, if that depends on other processes.
+    is_stale : bool
+        Whether a cycle has run since the last measurement.
     """
 
     def __init__(self, bytes_max: int, watermark: float) -> None:
-        self._bytes_max = bytes_max
-        self._watermark = watermark
+        self.limit_bytes = bytes_max
+        self.watermark = watermark
+        self.share: Callable[[], int] | None = None
         self.n_bytes = 0
+        self.is_stale = True
+        self._unmeasured_bytes = 0
+        self._measure_at_s = 0.0
 
     @property
     def is_limited(self) -> bool:
-        """Whether there is a limit, so that looking is worth while."""
-        return self._bytes_max < UNLIMITED
+        """Whether there is a limit."""
+        return self.limit_bytes < UNLIMITED
 
     @property
     def is_full(self) -> bool:
-        """Whether it holds more than its watermark allows."""
-        return self.n_bytes > self._watermark * self._bytes_max
+        """Whether the process is above its watermark."""
+        return self.n_bytes > self.watermark * self.limit_bytes
+
+    @property
+    def headroom(self) -> int | None:
+        """The size of the largest growing write to accept; None for any size."""
+        if self.is_full:
+            return 0
+        free = self.limit_bytes - self.n_bytes
+        # Rounded down to a power of two, so that reports are rare.
+        return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1
+
+    @property
+    def short_bytes(self) -> int:
+        """The use above which some writes are refused."""
+        return min(int(self.watermark * self.limit_bytes), self.limit_bytes - REQUEST_BYTES_MAX)
+
+    def may_fill(self, queued_bytes: int) -> bool:
+        """Return whether the process may be full after executing some queued work."""
+        expected = self.n_bytes + EXPANSION * (self._unmeasured_bytes + queued_bytes)
+        return expected > self.watermark * self.limit_bytes
+
+    def begin_cycle(self, written_bytes: int, now_s: float, *, is_forced: bool) -> bool:
+        """Account for a cycle's writes, and return whether it must end with a measurement."""
+        self._unmeasured_bytes += written_bytes
+        self.is_stale = True
+        is_due = is_forced or now_s >= self._measure_at_s or self.may_fill(0)
+        if is_due:
+            self._measure_at_s = now_s + MEASURE_S
+        return is_due and self.is_limited
+
+    def refresh(self) -> None:
+        """Update a limit that is shared with other processes."""
+        if self.share is not None:
+            self.limit_bytes = self.share()
 
     def look(self, n_bytes: int) -> str:
-        """Take what is held now; gives why to stop, empty while there is room."""
-        self.n_bytes = n_bytes
-        if n_bytes <= self._bytes_max:
+        """Record a measurement. Returns a description if it exceeds the limit, else an empty string."""
+        self.n_bytes, self._unmeasured_bytes, self.is_stale = n_bytes, 0, False
+        self.refresh()
+        if n_bytes <= self.limit_bytes:
             return ""
-        return (
-            f"memory is exhausted: {n_bytes:,} bytes are in use, and the limit is {self._bytes_max:,}; "
-            "replace the process with one that has more memory, or spread the rows over more processes"
-        )
+        return f"memory is exhausted: {n_bytes:,} bytes are in use, and the limit is {self.limit_bytes:,}"

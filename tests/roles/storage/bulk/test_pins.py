@@ -309,7 +309,7 @@ def test_many_reads_at_once_get_on(monkeypatch: pytest.MonkeyPatch) -> None:
     assert all(isinstance(each.answer, Fetched) for each in answered)
 
 
-def test_the_process_stops_only_when_there_is_no_pin_to_let_go_of() -> None:
+def test_above_the_limit_all_pins_go_and_the_process_continues() -> None:
     desk = PinDesk()
     desk.deliver(ALICE, 2, insert(*range(24)))
     desk.pin(3)
@@ -322,7 +322,7 @@ def test_the_process_stops_only_when_there_is_no_pin_to_let_go_of() -> None:
     desk.deliver(ALICE, 5, add(1, 3))
     desk.flush()
     stops = [desk.execute().stop for _ in range(2) if desk.work]
-    assert any("memory is exhausted" in stop for stop in stops)
+    assert set(stops) == {""}
 
 
 @pytest.mark.parametrize(

@@ -1,0 +1,56 @@
+"""Read how much memory the operating system allows this process."""
+
+from __future__ import annotations
+
+import ctypes
+import os
+import sys
+from collections.abc import Iterator
+from pathlib import Path, PurePosixPath
+
+_ROOT = Path("/")
+
+
+def physical_bytes() -> int:
+    """Return the size of the host's RAM."""
+    if sys.platform == "win32":
+        # MEMORYSTATUSEX: the structure's size comes first, the total RAM in its second 64-bit word.
+        status = (ctypes.c_uint64 * 8)(64)
+        ctypes.windll.kernel32.GlobalMemoryStatusEx(status)
+        return int(status[1])
+    return os.sysconf("SC_PHYS_PAGES") * os.sysconf("SC_PAGE_SIZE")
+
+
+def cgroup_limits(root: Path = _ROOT) -> Iterator[int]:
+    """Yield the memory limits of this process's cgroup (v1 or v2) and of its ancestors."""
+    for line in _read(root / "proc/self/cgroup").splitlines():
+        _, controllers, path = line.split(":", 2)
+        if not controllers:
+            mount, names = root / "sys/fs/cgroup", ["memory.max", "memory.high"]
+        elif "memory" in controllers.split(","):
+            mount, names = root / "sys/fs/cgroup/memory", ["memory.limit_in_bytes"]
+        else:
+            continue
+        # A container may mount its own cgroup as the root, which is the last ancestor.
+        own = PurePosixPath(path.lstrip("/"))
+        values = (_read(mount / group / name).strip() for group in (own, *own.parents) for name in names)
+        yield from (int(value) for value in values if value.isdigit())
+
+
+def unused_rlimits() -> Iterator[int]:
+    """Yield the bytes that remain under ``ulimit -v`` and ``ulimit -d``, where these are set."""
+    if sys.platform != "win32":
+        import resource
+
+        status = dict(line.partition(":")[::2] for line in _read(_ROOT / "proc/self/status").splitlines())
+        for kind, field in ((resource.RLIMIT_AS, "VmSize"), (resource.RLIMIT_DATA, "VmData")):
+            limit, _ = resource.getrlimit(kind)
+            if limit != resource.RLIM_INFINITY:
+                yield max(0, limit - 1024 * int(status.get(field, "0").split()[0]))
+
+
+def _read(path: Path) -> str:
+    try:
+        return path.read_text(errors="replace")
+    except OSError:
+        return ""

@@ -1,0 +1,35 @@
+"""The default memory limit follows the tightest limit of the host."""
+
+import pytest
+
+from crescando.composition.memory_budget import default_bytes
+from crescando.runtime import host_memory
+
+
+@pytest.mark.parametrize(
+    ("groups", "files", "limits"),
+    [
+        ("0::/a/b", {"a/b/memory.max": "max", "a/b/memory.high": "9", "a/memory.max": "7"}, [9, 7]),
+        ("0::/", {"memory.max": "5"}, [5]),
+        ("3:cpu:/x\n2:memory:/a\n0::/", {"memory/a/memory.limit_in_bytes": "3"}, [3]),
+        ("2:memory:/container/id", {"memory/memory.limit_in_bytes": "4"}, [4]),
+        ("0::/a", {}, []),
+    ],
+)
+def test_cgroup_limits(tmp_path, groups, files, limits):
+    contents = {f"sys/fs/cgroup/{name}": value for name, value in files.items()}
+    for name, value in (contents | {"proc/self/cgroup": groups}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(value + "\n")
+    assert list(host_memory.cgroup_limits(tmp_path)) == limits
+
+
+@pytest.mark.parametrize(
+    ("cgroups", "rlimits", "n_local", "expected"),
+    [([], [], 1, 600), ([9000, 600], [], 3, 100), ([], [400], 3, 100)],
+)
+def test_default_limit(monkeypatch, cgroups, rlimits, n_local, expected):
+    monkeypatch.setattr(host_memory, "physical_bytes", lambda: 1200)
+    monkeypatch.setattr(host_memory, "cgroup_limits", lambda: cgroups)
+    monkeypatch.setattr(host_memory, "unused_rlimits", lambda: rlimits)
+    assert default_bytes(n_local) == expected
