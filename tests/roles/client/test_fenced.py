@@ -36,7 +36,7 @@ def core():
     core.on_connected(ROUTER, 0.0)
     assert receive(core, welcome(0)) == [1]
     core.confirm_join(-1)
-    core.request_all([(2, add(1)), (3, add(1))])
+    core.request_all([(2, add(1, 1)), (3, add(1, 1))])
     core.configure(4, b"drop")
     core.request(5, read_all())
     core.flush(0.0)
@@ -54,7 +54,7 @@ def test_only_a_leader_that_knows_the_client_gets_retransmissions(core):
     [(2, [3, 4, 5, 6], {}), (0, [6], {2: "unknown", 3: "unknown", 4: "unknown", 5: "no"})],
 )
 def test_an_expulsion_returns_what_is_certainly_not_in_the_log(core, learned, unsent, failed):
-    core.request(6, add(1))
+    core.request(6, add(1, 1))
     assert receive(core, Expelled(9, learned)) == []
     assert [token for token, _ in core.take_unsent()] == unsent
     assert errors(core) == failed
@@ -62,7 +62,7 @@ def test_an_expulsion_returns_what_is_certainly_not_in_the_log(core, learned, un
 
 def test_a_restart_ends_sent_work_with_what_is_known(core):
     receive(core, Stable(2, (), 1 << 20))
-    core.request(6, add(1))
+    core.request(6, add(1, 1))
     core.end("restarted")
     assert [token for token, _ in core.take_unsent()] == [6]
     assert errors(core) == {2: "yes", 3: "unknown", 4: "unknown", 5: "no"}
