@@ -5,7 +5,7 @@ The checks read only the node's own state and take no locks, so any thread may c
 
 from __future__ import annotations
 
-from typing import Any
+from typing import Any, cast
 
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.nodes.inspection import lead_of
@@ -25,8 +25,8 @@ NO_LEADER = "cannot reach a majority of the routers"
 def readiness_of(core: ProcessCore) -> str:
     """Return why a running process is not ready, or an empty string."""
     if isinstance(core, Router):
-        assert isinstance(core.broadcast, Replica)
-        return router_readiness(core.broadcast)
+        # It may also be a proxy that forwards to a replica.
+        return router_readiness(cast("Replica[Any]", core.broadcast))
     assert isinstance(core, Storage | Super)
     if lead_of(core) is None:
         return NO_LEADER
