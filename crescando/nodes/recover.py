@@ -111,7 +111,7 @@ class _Coordinator:
         report = assess(holdings)
         if report.lost and not force:
             raise CrescandoError(
-                f"no storage node holds {', '.join(report.lost)}; repeat with --force to recover the other rows"
+                f"no storage node holds {', '.join(report.lost)}; use --force to recover the rest"
             )
         plan = Plan(position, state, tuple(holdings), self._of("storage"))
         await self._step(RESTORE, self._present, msgspec.msgpack.encode(plan))
@@ -149,7 +149,7 @@ class _Coordinator:
         absent = [node for node in nodes if node not in self._present]
         if absent:
             raise CrescandoError(
-                f"cannot reach {', '.join(absent)}; start each with 'crescando up --node NAME', and repeat this command"
+                f"cannot reach {', '.join(absent)}; start each with 'crescando up --node NAME' and retry"
             )
 
     async def _start(self, nodes: Iterable[str]) -> None:

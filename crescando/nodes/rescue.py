@@ -118,7 +118,7 @@ class Rescue:
             elif self._start is not None:
                 self._begin(self._start)
                 self._start, self._disk, self._holding = None, MemoryDisk(), b""
-        except Exception as error:  # The rows must outlive any failure.
+        except Exception as error:  # noqa: BLE001  # The rows must outlive any failure.
             fault = str(error) or type(error).__name__
             _log.error("%s could not complete a recovery step: %s", self._seat.node, fault)
         self._state, self._task = Recovering(request.attempt, request.step, self._holding, fault), None
