@@ -22,6 +22,7 @@ from crescando.protocol.discovery import NOBODY_LEADS
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Execution
 from crescando.roles.storage.persistence import Persistence
+from crescando.roles.storage.scheduler.backpressure import MEASURE_S, Memory
 from crescando.roles.supervisor.core import Super
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
@@ -165,8 +166,9 @@ class Processes:
 
         `n_local` storage nodes share the memory of this host.
         """
-        if isinstance(core, Storage) and engine is not None and not core.memory.is_limited:
-            BUDGET.join(core.memory, default_bytes(n_local, engine.statistics()["bytes"]))
+        if isinstance(core, Storage) and not core.memory.is_limited:
+            BUDGET.join(core.memory, default_bytes(n_local))
+            self._follow_budget(core.memory)
         meter = self._meter
         if meter is not None:
             watch(meter, core)
@@ -185,6 +187,12 @@ class Processes:
         pump = Pump(core, self._transport, self._loop.agenda, execute=execute, stopped=stopped)
         hosted = self._known[core.me] = Hosted(core, pump, engine)
         pump.start()
+
+    def _follow_budget(self, memory: Memory) -> None:
+        """Keep a default limit current until its process stops."""
+        if BUDGET.update(memory):
+            agenda = self._loop.agenda
+            agenda.call_at(agenda.now_s() + MEASURE_S, partial(self._follow_budget, memory))
 
     def checkpoint(self, timeout_s: float, *, trims: bool = True) -> bool:
         """Checkpoint every durable storage process; False on timeout. Not for the loop's thread."""
@@ -219,6 +227,8 @@ class Processes:
 
         def take() -> None:
             if error is None:
+                if result.n_bytes and isinstance(hosted.core, Storage):
+                    BUDGET.update(hosted.core.memory)
                 hosted.cycle_s += result.took_s
                 pump.executed(result)
             else:

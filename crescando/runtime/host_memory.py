@@ -42,10 +42,11 @@ def unused_rlimits() -> Iterator[int]:
     if sys.platform != "win32":
         import resource
 
-        status = dict(line.partition(":")[::2] for line in _read(_ROOT / "proc/self/status").splitlines())
         for kind, field in ((resource.RLIMIT_AS, "VmSize"), (resource.RLIMIT_DATA, "VmData")):
             limit, _ = resource.getrlimit(kind)
             if limit != resource.RLIM_INFINITY:
+                lines = _read(_ROOT / "proc/self/status").splitlines()
+                status = dict(line.partition(":")[::2] for line in lines)
                 yield max(0, limit - 1024 * int(status.get(field, "0").split()[0]))
 
 

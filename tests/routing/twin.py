@@ -466,8 +466,11 @@ def _config_destset(view: View, message: Message) -> Mapping[ProcessId, Scope] |
                 and column_name in tables[name].column_names
                 and column_name not in {tables[name].partition_key, *tables[name].primary_key}
             )
-        case Reconfigure(_, _, predecessor):
-            is_allowed = sender.role != "storage" and predecessor == view.layout and _begins(view, body)
+        case Reconfigure(asked, _, predecessor):
+            gives_up = isinstance(asked, Replace | Contract) and asked.process == sender
+            is_allowed = (
+                (sender.role != "storage" or gives_up) and predecessor == view.layout and _begins(view, body)
+            )
         case Ready(wanted, place):
             named = [change for change in view.changes if change.id == wanted]
             is_allowed = any(

@@ -2,7 +2,8 @@
 
 import pytest
 
-from crescando.composition.memory_budget import default_bytes
+from crescando.composition.memory_budget import RESERVED_BYTES, MemoryBudget, default_bytes
+from crescando.roles.storage.scheduler.backpressure import Memory
 from crescando.runtime import host_memory
 
 
@@ -26,10 +27,12 @@ def test_cgroup_limits(tmp_path, groups, files, limits):
 
 @pytest.mark.parametrize(
     ("cgroups", "rlimits", "n_local", "expected"),
-    [([], [], 1, 600), ([9000, 600], [], 3, 100), ([], [400], 3, 100)],
+    [([], [], 1, 600), ([9000, 600], [], 3, 100), ([], [RESERVED_BYTES + 100], 3, 60)],
 )
 def test_default_limit(monkeypatch, cgroups, rlimits, n_local, expected):
     monkeypatch.setattr(host_memory, "physical_bytes", lambda: 1200)
     monkeypatch.setattr(host_memory, "cgroup_limits", lambda: cgroups)
     monkeypatch.setattr(host_memory, "unused_rlimits", lambda: rlimits)
-    assert default_bytes(n_local) == expected
+    memory = Memory(0, 0.8)
+    MemoryBudget().join(memory, default_bytes(n_local))
+    assert memory.limit_bytes == expected

@@ -281,8 +281,8 @@ class Storage:
                 self.copies.ask(peer, message)
             case Ping():
                 # Pings keep the figures of an idle process current.
-                self.memory.refresh()
-                self._must_measure |= self.memory.is_limited and (self.memory.is_stale or self.memory.is_full)
+                is_due = self.memory.is_stale or self._headroom is not None
+                self._must_measure |= is_due and self.memory.is_limited
                 self._out.send.append((peer, Pong(message.sent_s, self.memory.is_full)))
             case _:
                 self.multicast.on_message(peer, message, now_s)
@@ -316,7 +316,7 @@ class Storage:
 
     def _apply_backpressure(self, now_s: float) -> None:
         """Report a changed headroom, and withhold confirmations while too much work is queued."""
-        headroom = self.memory.headroom
+        headroom = self.memory.headroom(self.n_bytes_queued)
         if headroom != self._headroom and self.following.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))
@@ -491,8 +491,7 @@ class Storage:
         self._cancelled = frozenset()
         questions, self._questions = tuple(self._questions), []
         weighings, self._weighings = tuple(self._weighings), []
-        copies = self._copy_work()
-        is_forced, self._must_measure = self._must_measure or bool(copies.hands), False
+        is_forced, self._must_measure = self._must_measure or len(self._areas) > 0, False
         measures = self.memory.begin_cycle(sum(admitted.written_bytes), self._now_s, is_forced=is_forced)
         return Execution(
             tuple(admitted.steps),
@@ -502,7 +501,7 @@ class Storage:
             measures,
             weighings,
             tuple(admitted.written_bytes),
-            copies,
+            self._copy_work(),
             self.pins.take_work(),
             self._journal,
             self.memory.short_bytes,

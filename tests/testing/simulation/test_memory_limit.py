@@ -66,6 +66,7 @@ def test_a_limit_that_is_not_reached_changes_nothing() -> None:
     memory = Memory(100, 0.5)
     assert memory.look(50) == ""
     assert not memory.is_full
+    assert [memory.headroom(queued) for queued in (50, 51)] == [32, 0]
     assert memory.look(100) == ""
     assert memory.is_full
     assert "exhausted" in memory.look(101)

@@ -193,7 +193,7 @@ class Incoming:
         """Give what is to be said in the order: that it is ready, or that it shall be dropped; once."""
         if self.is_over:
             return None
-        if self._state is not None and self._state.is_held:
+        if self._state is not None and self._state.is_held and not (is_full and self.missing):
             self.is_over = True
             return Ready(self.copy.change, self.copy.number)
         reason = self._obstacle(now_s, is_full)

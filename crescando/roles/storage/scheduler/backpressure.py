@@ -9,8 +9,6 @@ its headroom in the log, and the routers refuse writes from that position on (`r
 
 from __future__ import annotations
 
-from collections.abc import Callable
-
 from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.limits import UNLIMITED
 
@@ -73,8 +71,8 @@ class Memory:
     ----------
     n_bytes : int
         The size of its rows, strings, snapshots and incoming ranges at the last measurement.
-    share : callable or None
-        Returns the current limit, if that depends on other processes.
+    limit_bytes : int
+        The current limit, which the host may change between turns.
     is_stale : bool
         Whether a cycle has run since the last measurement.
     """
@@ -82,7 +80,6 @@ class Memory:
     def __init__(self, bytes_max: int, watermark: float) -> None:
         self.limit_bytes = bytes_max
         self.watermark = watermark
-        self.share: Callable[[], int] | None = None
         self.n_bytes = 0
         self.is_stale = True
         self._unmeasured_bytes = 0
@@ -98,12 +95,11 @@ class Memory:
         """Whether the process is above its watermark."""
         return self.n_bytes > self.watermark * self.limit_bytes
 
-    @property
-    def headroom(self) -> int | None:
-        """The size of the largest growing write to accept; None for any size."""
-        if self.is_full:
-            return 0
+    def headroom(self, queued_bytes: int) -> int | None:
+        """Return the size of the largest growing write to accept; None for any size."""
         free = self.limit_bytes - self.n_bytes
+        if self.is_full or queued_bytes > free:
+            return 0
         # Rounded down to a power of two, so that reports are rare.
         return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1
 
@@ -126,15 +122,9 @@ class Memory:
             self._measure_at_s = now_s + MEASURE_S
         return is_due and self.is_limited
 
-    def refresh(self) -> None:
-        """Update a limit that is shared with other processes."""
-        if self.share is not None:
-            self.limit_bytes = self.share()
-
     def look(self, n_bytes: int) -> str:
         """Record a measurement. Returns a description if it exceeds the limit, else an empty string."""
         self.n_bytes, self._unmeasured_bytes, self.is_stale = n_bytes, 0, False
-        self.refresh()
         if n_bytes <= self.limit_bytes:
             return ""
         return f"memory is exhausted: {n_bytes:,} bytes are in use, and the limit is {self.limit_bytes:,}"

@@ -105,7 +105,7 @@ def nulls_in_place(patch: pytest.MonkeyPatch) -> None:
 
 
 def compact_in_place(patch: pytest.MonkeyPatch) -> None:
-    def planted(_self: Segment, array: Any, kept: Any) -> Any:
+    def planted(_self: Segment, array: Any, kept: Any, release: bool) -> Any:
         array[: len(kept)] = array[kept]
         return array
 

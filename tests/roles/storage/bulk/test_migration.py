@@ -13,6 +13,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.protocol import codec as wire
 from crescando.protocol.migration import AskCopies, CopiesTold, CopyUnknown
 from crescando.roles.limits import StorageLimits
+from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband import (
     AddColumn,
     Contract,
@@ -239,11 +240,11 @@ def test_a_receiver_whose_memory_is_nearly_full_gives_up_before_it_must_stop() -
     world.order_data(ALICE, [WORK._where("add_by_group", (1, 1))])
     world.settle()
 
-    said = [decode_message(b.payload_of(0)) for b in world.hosts[S[4]].multicast.submitted]
-    assert [type(body) for body in said] == [DropChange]
-    assert "memory watermark" in said[0].reason
+    said = [(b.sender, decode_message(b.payload_of(0))) for x in world.alive() for b in x.multicast.submitted]
     # Those that are as full and only send go on.
-    assert not any(host.multicast.submitted for host in world.alive() if host.me != S[4])
+    ((sender, body),) = [each for each in said if not isinstance(each[1], ReportHeadroom)]
+    assert (sender, type(body)) == (S[4], DropChange)
+    assert "memory watermark" in body.reason
     world.check()
 
 
