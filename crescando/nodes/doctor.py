@@ -309,7 +309,7 @@ def _agreement(health: Health) -> Iterator[Finding]:
                     "versions",
                     "warning",
                     f"{node.seat.node} runs crescando {node.described.version}, but this host has {VERSION}",
-                    "upgrade the nodes to the same version, one at a time",
+                    "run the same version on every node; see the upgrade guide",
                 )
     off = [node for node in asked if abs(node.clock_s) > CLOCK_S]
     for node in off:

@@ -16,7 +16,7 @@ from crescando.errors import RemoteProtocolError
 from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
-PROTOCOL = 1
+PROTOCOL = 2
 """What the messages of a session mean; peers that differ in it have no session."""
 
 CLUSTER = "crescando"
