@@ -25,9 +25,9 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.composition.backend import LoopBackend
 from crescando.composition.naming import Name
 from crescando.errors import ClosedError, CrescandoError, RefusedError
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import Change, Changes
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import MessageId
 from crescando.types import NO_POSITION, ProcessId
 
 SESSION = "administration"

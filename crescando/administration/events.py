@@ -24,6 +24,7 @@ from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, chec
 from crescando.composition.backend import LoopBackend
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, Watched
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.happenings import (
     Available,
     Began,
@@ -37,7 +38,6 @@ from crescando.routing.rubberband.happenings import (
     TableChanged,
     Unavailable,
 )
-from crescando.routing.rubberband.messages import MessageId
 from crescando.types import NO_POSITION, ProcessId
 
 KEPT_MAX = 4096

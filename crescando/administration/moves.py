@@ -24,6 +24,7 @@ from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle
 from crescando.composition.backend import LoopBackend
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
+from crescando.routing.control import DropChange, MessageId
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.happenings import Dropped, Ended
@@ -34,7 +35,7 @@ from crescando.routing.rubberband.keyspace import (
     Replace,
     Transformation,
 )
-from crescando.routing.rubberband.messages import DropChange, MessageId, Reconfigure
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.placement import Weight
 from crescando.routing.rubberband.ring import Ring
 

@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from crescando.administration.requests import Wish, able
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import Change, begun, place_of, target_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import (
@@ -24,7 +25,7 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.messages import MessageId, Reconfigure
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.placement import Weight, Weights
 from crescando.routing.rubberband.planner import Risk, make_plan
 from crescando.routing.rubberband.ring import Ring

@@ -13,9 +13,9 @@ from types import MappingProxyType
 from crescando.administration.plans import describe, share
 from crescando.administration.progress import Progress
 from crescando.administration.requests import standbys
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Transformation
-from crescando.routing.rubberband.messages import MessageId
 from crescando.types import KeyRange, ProcessId
 
 

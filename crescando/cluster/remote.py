@@ -45,9 +45,9 @@ from crescando.protocol.requests import REQUEST_BYTES_MAX
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
+from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import Join, encode_message
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials

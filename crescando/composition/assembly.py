@@ -18,6 +18,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.supervisor.core import Super
 from crescando.routing.base import Multicast
+from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import Batch
@@ -26,7 +27,6 @@ from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import RingHealer
 from crescando.routing.rubberband.history import happenings_of
-from crescando.routing.rubberband.messages import Join, encode_message
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 

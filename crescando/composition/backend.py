@@ -39,13 +39,10 @@ from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
 from crescando.protocol.requests import Explanation, LoadBegin, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Waiting, n_requests
-from crescando.routing.ecast.messages import ConfigState
-from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import (
+from crescando.routing.control import (
     AbortLoad,
     BeginLoad,
     CloseLoad,
-    ConfigMessage,
     CreateTable,
     DropTable,
     Leave,
@@ -53,6 +50,9 @@ from crescando.routing.rubberband.messages import (
     RenewLoad,
     encode_message,
 )
+from crescando.routing.ecast.messages import ConfigState
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.schema import TableSchema

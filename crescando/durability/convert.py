@@ -37,9 +37,9 @@ from crescando.engine.statement.shape import (
     Term,
 )
 from crescando.errors import InvariantError
-from crescando.routing.rubberband.catalog import Catalog
+from crescando.routing.catalog import Catalog
+from crescando.routing.loads import Loads
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.loads import Loads
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
 

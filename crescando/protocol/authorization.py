@@ -80,6 +80,30 @@ from crescando.protocol.messages import (
 )
 from crescando.protocol.migration import AskCopies, CopiesTold, CopyHead, CopyUnknown, FetchParcels, Parcel
 from crescando.routing.batch import CONFIG, Submission, fault_of, offsets_of
+from crescando.routing.control import (
+    AbortLoad,
+    AddColumn,
+    BeginLoad,
+    CloseLoad,
+    CommitLoad,
+    CreateTable,
+    Denied,
+    DropColumn,
+    DropTable,
+    ExpireLoad,
+    HaveLoad,
+    Join,
+    Leave,
+    Pin,
+    PublishLoad,
+    Ready,
+    RenewLoad,
+    SealLoad,
+    Suspect,
+    Sync,
+    Trust,
+    encode_message,
+)
 from crescando.routing.ecast.messages import (
     ConfigRequest,
     ConfigState,
@@ -104,31 +128,7 @@ from crescando.routing.ecast.messages import (
     Welcome,
 )
 from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.rubberband.messages import (
-    AbortLoad,
-    AddColumn,
-    BeginLoad,
-    CloseLoad,
-    CommitLoad,
-    CreateTable,
-    Denied,
-    DropColumn,
-    DropTable,
-    ExpireLoad,
-    HaveLoad,
-    Join,
-    Leave,
-    Pin,
-    PublishLoad,
-    Ready,
-    RenewLoad,
-    SealLoad,
-    Suspect,
-    Sync,
-    Trust,
-    decode_message,
-    encode_message,
-)
+from crescando.routing.rubberband.messages import decode_message
 from crescando.types import ProcessId
 
 ASKED = (ChangeRouters, Recover, Retire)

@@ -14,7 +14,7 @@ import msgspec
 from crescando.engine.base import Failed, Piece
 from crescando.engine.write_results import Written
 from crescando.protocol.loads import LateChunk
-from crescando.routing.rubberband.messages import MessageId
+from crescando.routing.control import MessageId
 from crescando.types import ProcessId, Scope
 
 

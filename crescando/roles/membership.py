@@ -20,7 +20,8 @@ from typing import Any, Generic, TypeVar
 from crescando.protocol.messages import Retire, Retires
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
-from crescando.routing.rubberband.messages import ConfigMessage, Join, Leave, encode_message
+from crescando.routing.control import Join, Leave, encode_message
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 
 C = TypeVar("C", bound=Config)

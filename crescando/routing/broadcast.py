@@ -17,7 +17,8 @@ import msgspec
 from crescando.errors import RemoteProtocolError
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
-from crescando.routing.rubberband.messages import ConfigMessage, Join, Leave, Suspect, decode_message
+from crescando.routing.control import Join, Leave, Suspect
+from crescando.routing.rubberband.messages import ConfigMessage, decode_message
 from crescando.types import FULL_RING, MessageKind, ProcessId, Scope
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")

@@ -14,16 +14,10 @@ from crescando.administration.status import status_of
 from crescando.composition.naming import identify
 from crescando.errors import SpecError
 from crescando.routing.batch import Message
+from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Expand, Rebalance, Replace
-from crescando.routing.rubberband.messages import (
-    ConfigMessage,
-    Join,
-    Ready,
-    Reconfigure,
-    Suspect,
-    encode_message,
-)
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure
 from crescando.routing.rubberband.placement import Weights, cut, loads
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 from tests.scale import scaled

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from crescando.administration.progress import Copying, Progress, progress_of
 from crescando.protocol.migration import CopyId, CopyProgress
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.keyspace import Copy, Expand
-from crescando.routing.rubberband.messages import MessageId
 from crescando.types import KeyRange, ProcessId
 
 S1, S2, S3, S4 = (ProcessId("storage", f"s{n}", 1) for n in range(1, 5))

@@ -29,7 +29,7 @@ from crescando.errors import (
 )
 from crescando.protocol.loads import ChunkOrder, encode_chunk
 from crescando.protocol.requests import Request
-from crescando.routing.rubberband.messages import CloseLoad, CommitLoad, Winner
+from crescando.routing.control import CloseLoad, CommitLoad, Winner
 from crescando.types import FULL_RING
 from tests.cluster.test_failures import wait_for
 

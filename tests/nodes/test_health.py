@@ -10,8 +10,8 @@ from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.discovery import Heard
 from crescando.protocol.discovery import Described, Hosts
 from crescando.routing.batch import Message
+from crescando.routing.control import Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import Join, Leave, Suspect, encode_message
 from crescando.types import MessageKind, ProcessId
 
 ROUTERS = tuple(ProcessId("router", f"r{i}", 1) for i in (1, 2, 3))

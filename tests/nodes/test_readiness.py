@@ -20,10 +20,10 @@ from crescando.nodes.rolling import RollingRestart
 from crescando.nodes.systemd import notify
 from crescando.protocol.discovery import Hosts
 from crescando.routing.batch import Message
+from crescando.routing.control import Join, Ready, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import planned
 from crescando.routing.rubberband.keyspace import Contract, Replace
-from crescando.routing.rubberband.messages import Join, Ready, Suspect, encode_message
 from crescando.types import MessageKind, ProcessId
 
 S1, S2, S3 = (ProcessId("storage", f"s{n}", 1) for n in (1, 2, 3))

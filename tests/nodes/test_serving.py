@@ -22,7 +22,8 @@ from crescando.errors import (
     SpecError,
     StatementError,
 )
-from crescando.routing.rubberband.messages import DropChange, MessageId, Reconfigure
+from crescando.routing.control import DropChange, MessageId
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.spec import ClusterSpec
 from crescando.transport.handshake import CLIENT_ROOM_BYTES, SocketLimits
 from crescando.types import ProcessId

@@ -18,18 +18,10 @@ from crescando.protocol.authorization import PERMITS
 from crescando.protocol.discovery import ChangeRouters
 from crescando.protocol.messages import Retire
 from crescando.routing.base import Refusal
+from crescando.routing.control import Denied, DropChange, DropTable, Join, MessageId
 from crescando.routing.ecast.messages import Route
 from crescando.routing.rubberband.keyspace import Expand
-from crescando.routing.rubberband.messages import (
-    ConfigMessage,
-    Denied,
-    DropChange,
-    DropTable,
-    Join,
-    MessageId,
-    Reconfigure,
-    decode_message,
-)
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.identity import ADMINISTRATOR, Certificate, Identity
 from crescando.types import MessageKind, ProcessId

@@ -6,9 +6,9 @@ import pytest
 
 from crescando.routing.base import Refusal, destset
 from crescando.routing.batch import GROWS, Message, submission
+from crescando.routing.control import CreateTable, Suspect, encode_message
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import CreateTable, Suspect, encode_message
 from crescando.types import KeyRange, MessageKind, ProcessId
 from tests.cluster.stores import COUNTERS
 

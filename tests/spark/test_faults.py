@@ -20,7 +20,7 @@ from crescando import Store, Table
 from crescando.client.bulk.tickets import LoadTicket
 from crescando.cluster.embedded import Cluster
 from crescando.errors import CrescandoError, LoadGoneError
-from crescando.routing.rubberband.loads import Load
+from crescando.routing.loads import Load
 from crescando.spark import load
 from crescando.spark.frames import _staged
 from crescando.spark.options import write_options

@@ -35,14 +35,8 @@ from crescando.roles.client.tracking.records import Completion, Executed, Told, 
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
-from crescando.routing.rubberband.messages import (
-    CommitLoad,
-    ConfigMessage,
-    PublishLoad,
-    SealLoad,
-    Winner,
-    encode_message,
-)
+from crescando.routing.control import CommitLoad, PublishLoad, SealLoad, Winner, encode_message
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 
 AGAIN_S = 0.2

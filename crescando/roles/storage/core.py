@@ -58,7 +58,7 @@ from crescando.routing.base import Config, ExpelledEvent, Multicast, ReadsEvent,
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.rubberband.loads import LoadOrder, Loads
+from crescando.routing.loads import LoadOrder, Loads
 from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope

@@ -18,7 +18,8 @@ from typing import Any, Protocol
 from crescando.engine.base import Engine, Results
 from crescando.engine.statement.load_steps import LoadWork
 from crescando.engine.statement.operations import Entry
-from crescando.routing.rubberband.messages import ConfigMessage, HaveLoad, Ready, Sync
+from crescando.routing.control import HaveLoad, Ready, Sync
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.types import NO_POSITION, Scope
 
 SYNC_ROUNDS = 2

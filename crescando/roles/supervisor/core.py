@@ -31,9 +31,9 @@ from crescando.roles.supervisor.load_expiry import Configured, Orphans
 from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
+from crescando.routing.control import Suspect, Trust
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
 from crescando.routing.rubberband.happenings import Began, Happening
-from crescando.routing.rubberband.messages import Suspect, Trust
 from crescando.types import ProcessId
 
 

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 from typing import Protocol
 
 from crescando.process import earliest
-from crescando.routing.rubberband.loads import Loads
-from crescando.routing.rubberband.messages import ExpireLoad
+from crescando.routing.control import ExpireLoad
+from crescando.routing.loads import Loads
 from crescando.types import LoadId, ProcessId
 
 AGAIN_S = 5.0

@@ -4,13 +4,9 @@ Entry point: `config.Rubberband`.
 Reading order: ring, messages, config, cover, changes, planner.
 """
 
-from crescando.routing.rubberband.catalog import Catalog
-from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.keyspace import Contract, Copy, Expand, Rebalance, Replace, Transformation
-from crescando.routing.rubberband.membership import Membership
-from crescando.routing.rubberband.messages import (
+from crescando.routing.catalog import Catalog
+from crescando.routing.control import (
     AddColumn,
-    ConfigMessage,
     CreateTable,
     DropChange,
     DropColumn,
@@ -20,12 +16,14 @@ from crescando.routing.rubberband.messages import (
     MessageId,
     Pin,
     Ready,
-    Reconfigure,
     Suspect,
     Trust,
-    decode_message,
     encode_message,
 )
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.rubberband.keyspace import Contract, Copy, Expand, Rebalance, Replace, Transformation
+from crescando.routing.rubberband.membership import Membership
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
 
 __all__ = [

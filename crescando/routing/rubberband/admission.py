@@ -29,15 +29,9 @@ from __future__ import annotations
 from crescando.errors import RemoteProtocolError
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
-from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.rubberband.catalog import Catalog
-from crescando.routing.rubberband.changes import Changes, begun, place_of
-from crescando.routing.rubberband.keyspace import Contract, Replace
-from crescando.routing.rubberband.loads import Loads
-from crescando.routing.rubberband.membership import ROLES, Membership
-from crescando.routing.rubberband.messages import (
+from crescando.routing.catalog import Catalog
+from crescando.routing.control import (
     AddColumn,
-    ConfigMessage,
     CreateTable,
     Denied,
     DropChange,
@@ -48,12 +42,16 @@ from crescando.routing.rubberband.messages import (
     MessageId,
     Pin,
     Ready,
-    Reconfigure,
     Suspect,
     Sync,
     Trust,
-    decode_message,
 )
+from crescando.routing.headroom import ReportHeadroom
+from crescando.routing.loads import Loads
+from crescando.routing.rubberband.changes import Changes, begun, place_of
+from crescando.routing.rubberband.keyspace import Contract, Replace
+from crescando.routing.rubberband.membership import ROLES, Membership
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId
 

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import planned
-from crescando.routing.rubberband.messages import MessageId, Reconfigure
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.placement import Weights, cut, lightening, loads
 from crescando.types import KeyRange, ProcessId
 

@@ -21,17 +21,10 @@ import numpy as np
 from crescando.errors import RemoteProtocolError, SpecError
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
-from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
-from crescando.routing.rubberband.admission import admitted
-from crescando.routing.rubberband.catalog import EMPTY_CATALOG, Catalog
-from crescando.routing.rubberband.changes import Changes, begun, place_of, receivers, settled, target_of
-from crescando.routing.rubberband.cover import NOWHERE, Cover
-from crescando.routing.rubberband.loads import NO_LOADS, LoadOrder, Loads
-from crescando.routing.rubberband.membership import Membership, Vote
-from crescando.routing.rubberband.messages import (
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog
+from crescando.routing.control import (
     AddColumn,
     CommitLoad,
-    ConfigMessage,
     CreateTable,
     Denied,
     DropChange,
@@ -43,13 +36,18 @@ from crescando.routing.rubberband.messages import (
     Pin,
     PublishLoad,
     Ready,
-    Reconfigure,
     SealLoad,
     Suspect,
     Sync,
     Trust,
-    decode_message,
 )
+from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
+from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
+from crescando.routing.rubberband.admission import admitted
+from crescando.routing.rubberband.changes import Changes, begun, place_of, receivers, settled, target_of
+from crescando.routing.rubberband.cover import NOWHERE, Cover
+from crescando.routing.rubberband.membership import Membership, Vote
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring, spread_ids
 from crescando.routing.rubberband.run import MALFORMED, route_run
 from crescando.routing.rubberband.transfers import Transfer, borders, transfers, wanted

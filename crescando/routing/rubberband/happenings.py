@@ -6,8 +6,8 @@ from typing import Literal
 
 import msgspec
 
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.keyspace import Copy, Transformation
-from crescando.routing.rubberband.messages import MessageId
 from crescando.types import ProcessId, Scope
 
 

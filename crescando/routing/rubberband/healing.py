@@ -16,10 +16,11 @@ from typing import NamedTuple
 
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import begun
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
-from crescando.routing.rubberband.messages import MessageId, Reconfigure
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import KeyRange, ProcessId
 

@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.routing.batch import Message
+from crescando.routing.control import DropChange, Leave, MessageId, Ready
 from crescando.routing.rubberband.changes import Change, Changes, target_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.happenings import (
@@ -25,14 +26,7 @@ from crescando.routing.rubberband.happenings import (
     TableChanged,
     Unavailable,
 )
-from crescando.routing.rubberband.messages import (
-    DropChange,
-    Leave,
-    MessageId,
-    Ready,
-    Reconfigure,
-    decode_message,
-)
+from crescando.routing.rubberband.messages import Reconfigure, decode_message
 from crescando.types import ProcessId, Scope
 
 AFTERWARDS = "it depends on a change that was dropped"

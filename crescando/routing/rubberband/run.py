@@ -14,7 +14,7 @@ from numpy.typing import NDArray
 
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Submission
-from crescando.routing.rubberband.catalog import Catalog
+from crescando.routing.catalog import Catalog
 from crescando.routing.rubberband.cover import Cover
 from crescando.types import MessageKind
 

@@ -10,10 +10,11 @@ from bisect import bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 
+from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import transformed
-from crescando.routing.rubberband.messages import MessageId, Reconfigure, decode_message
+from crescando.routing.rubberband.messages import Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
 from crescando.testing.checks.judge import Judgement
 from crescando.types import KeyRange, MessageKind, ProcessId

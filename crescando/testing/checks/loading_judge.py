@@ -17,7 +17,7 @@ from crescando.engine.statement.shape import decode_call
 from crescando.errors import RemoteProtocolError
 from crescando.protocol.loads import decode_chunk
 from crescando.protocol.requests import WriteOutcome
-from crescando.routing.rubberband.messages import (
+from crescando.routing.control import (
     AbortLoad,
     BeginLoad,
     CloseLoad,
@@ -26,8 +26,8 @@ from crescando.routing.rubberband.messages import (
     PublishLoad,
     RenewLoad,
     SealLoad,
-    decode_message,
 )
+from crescando.routing.rubberband.messages import decode_message
 from crescando.testing.checks.checkers import interpret
 from crescando.testing.checks.judge import Appended, Judgement
 from crescando.testing.checks.workload import Model, Row, Step, Workload

@@ -11,10 +11,8 @@ from collections.abc import Callable
 
 from crescando.routing.base import Config
 from crescando.routing.batch import Message
-from crescando.routing.rubberband.keyspace import Rebalance
-from crescando.routing.rubberband.messages import (
+from crescando.routing.control import (
     AddColumn,
-    ConfigMessage,
     CreateTable,
     DropChange,
     DropColumn,
@@ -24,11 +22,12 @@ from crescando.routing.rubberband.messages import (
     MessageId,
     Pin,
     Ready,
-    Reconfigure,
     Suspect,
     Trust,
     encode_message,
 )
+from crescando.routing.rubberband.keyspace import Rebalance
+from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 

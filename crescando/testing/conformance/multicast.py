@@ -37,8 +37,8 @@ from typing import Any
 from crescando.process import ProcessCore
 from crescando.routing.base import Multicast
 from crescando.routing.batch import Message, submission
+from crescando.routing.control import CreateTable, Join, Leave, Suspect, encode_message
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import CreateTable, Join, Leave, Suspect, encode_message
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.testing.conformance.decisions import target_of
 from crescando.testing.conformance.endpoint import EndProcess, ReadWords

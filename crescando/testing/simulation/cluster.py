@@ -27,16 +27,10 @@ from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message
+from crescando.routing.control import AddColumn, CreateTable, DropTable, Suspect, encode_message
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import (
-    AddColumn,
-    CreateTable,
-    DropTable,
-    Suspect,
-    decode_message,
-    encode_message,
-)
+from crescando.routing.rubberband.messages import decode_message
 from crescando.routing.rubberband.ring import Ring
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.spec import ClusterSpec

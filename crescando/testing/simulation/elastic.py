@@ -26,6 +26,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.roles.supervisor.repair import HealingPolicy
 from crescando.routing.batch import Message
+from crescando.routing.control import DropChange, encode_message
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband
@@ -37,7 +38,7 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.messages import DropChange, Reconfigure, encode_message
+from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
 from crescando.routing.rubberband.ring import Ring
 from crescando.spec import ClusterSpec

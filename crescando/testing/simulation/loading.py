@@ -26,7 +26,7 @@ from crescando.engine.statement.shape import Column, Kind, Shape, encode_paramet
 from crescando.errors import LOAD_PARTLY, RefusedError
 from crescando.protocol.requests import LOAD_REPEAT, LoadEnd, Request, StagedChunk, WriteOutcome, load_digest
 from crescando.roles.client.tracking.records import Completion
-from crescando.routing.rubberband.messages import AbortLoad, BeginLoad, CloseLoad, RenewLoad
+from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
 from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations

@@ -30,7 +30,7 @@ from crescando.protocol.pins import (
 )
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Completion
-from crescando.routing.rubberband.messages import Pin
+from crescando.routing.control import Pin
 from crescando.testing.checks.checkers import Violations, interpret
 from crescando.testing.checks.held import rows_in
 from crescando.testing.checks.workload import Model, Row

@@ -17,10 +17,10 @@ import msgspec
 from crescando.engine.base import Engine, Image, Piece
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
+from crescando.routing.control import MessageId
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.messages import MessageId
 from crescando.testing.checks.layouts import outside
 from crescando.types import KeyRange, ProcessId, Scope
 

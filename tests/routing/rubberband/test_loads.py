@@ -6,10 +6,9 @@ from typing import Any
 
 import pytest
 
+from crescando.routing import loads as loads_module
 from crescando.routing.base import Refusal
-from crescando.routing.rubberband import loads as loads_module
-from crescando.routing.rubberband.loads import NO_LOADS, Loads, digest_of
-from crescando.routing.rubberband.messages import (
+from crescando.routing.control import (
     BeginLoad,
     CloseLoad,
     CommitLoad,
@@ -20,6 +19,7 @@ from crescando.routing.rubberband.messages import (
     SealLoad,
     Winner,
 )
+from crescando.routing.loads import NO_LOADS, Loads, digest_of
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import LoadId, ProcessId
 

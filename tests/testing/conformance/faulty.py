@@ -18,7 +18,8 @@ import numpy as np
 from crescando.routing.base import Refusal, Routes
 from crescando.routing.batch import Message, Submission
 from crescando.routing.broadcast import Broadcast
-from crescando.routing.rubberband.messages import Suspect, decode_message
+from crescando.routing.control import Suspect
+from crescando.routing.rubberband.messages import decode_message
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId, Scope
 
 MEMBERS = frozenset(

@@ -23,6 +23,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.storage.outcome_cache import WrittenRecord
 from crescando.roles.supervisor.core import SuperTiming
 from crescando.routing.batch import Message, Submission, submission
+from crescando.routing.control import Leave, Suspect, encode_message
 from crescando.routing.ecast import mseq as mseq_module
 from crescando.routing.ecast import proposer as proposer_module
 from crescando.routing.ecast.allowance import Allowance
@@ -30,7 +31,6 @@ from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.backlog import Backlog
 from crescando.routing.ecast.outgoing import Outgoing
 from crescando.routing.ecast.stability import Window
-from crescando.routing.rubberband.messages import Leave, Suspect, encode_message
 from crescando.types import MessageKind, ProcessId
 from tests.scale import full_only
 from tests.testing.simulation.measured import (

@@ -6,7 +6,7 @@ import pytest
 
 from crescando.errors import OperationError, ReadLostError, RefusedError
 from crescando.protocol.requests import WriteOutcome
-from crescando.routing.rubberband.messages import AddColumn
+from crescando.routing.control import AddColumn
 from crescando.schema import ColumnDef, DataType
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.workload import SCHEMA

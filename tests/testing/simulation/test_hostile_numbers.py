@@ -34,8 +34,9 @@ from crescando.protocol import pins as pinned
 from crescando.protocol.authorization import PERMITS
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message, gather, submission
+from crescando.routing.control import Join, Pin, encode_message
 from crescando.routing.ecast import messages as ecast
-from crescando.routing.rubberband.messages import ConfigMessage, Join, Pin, encode_message
+from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.testing.runs import small_engine
 from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.testing.simulation.run import load

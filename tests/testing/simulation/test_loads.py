@@ -20,7 +20,7 @@ from crescando.roles.client.chunk_upload import Beside
 from crescando.roles.storage.bulk import staging
 from crescando.roles.storage.bulk.staging import Staging
 from crescando.roles.supervisor.load_expiry import Orphans
-from crescando.routing.rubberband.loads import Loads
+from crescando.routing.loads import Loads
 from crescando.testing.simulation.loading import run_loading_seed
 from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine

@@ -38,7 +38,7 @@ from crescando.roles.storage.bulk.migration_worker import (
     TakeImage,
 )
 from crescando.roles.storage.bulk.staging import Late
-from crescando.routing.rubberband.messages import DropChange, MessageId, Ready
+from crescando.routing.control import DropChange, MessageId, Ready
 from crescando.scopes import common
 from crescando.types import KeyRange, ProcessId, Scope
 

@@ -17,7 +17,7 @@ from crescando.protocol.migration import CopyHead, CopyId, CopyProgress, FetchPa
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import AreaState, Hand
 from crescando.roles.storage.bulk.staging import step_of
-from crescando.routing.rubberband.messages import DropChange, Ready
+from crescando.routing.control import DropChange, Ready
 from crescando.types import ProcessId, Scope
 
 ASK_AGAIN_S = 0.1

@@ -39,7 +39,8 @@ from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.pin_worker import Fetching, PinnedImages, PinsDone, PinWork, TakePin
 from crescando.roles.storage.scheduler.decoding import KnownShape
 from crescando.routing.batch import Message
-from crescando.routing.rubberband.messages import Pin, decode_message
+from crescando.routing.control import Pin
+from crescando.routing.rubberband.messages import decode_message
 from crescando.scopes import covers, merged
 from crescando.types import KeyRange, ProcessId
 

@@ -47,8 +47,8 @@ from crescando.protocol.loads import (
 )
 from crescando.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.limits import StorageLimits
-from crescando.routing.rubberband.loads import Load, LoadOrder, Loads, digest_of
-from crescando.routing.rubberband.messages import HaveLoad
+from crescando.routing.control import HaveLoad
+from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.scopes import common
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 

@@ -12,7 +12,7 @@ from crescando.engine.base import Piece
 from crescando.protocol.migration import CopyId
 from crescando.roles.storage.bulk.migration_worker import Areas, Hand, Make, OpenArea, TakeImage
 from crescando.roles.storage.cycles import COPY_SHARE, CopyWork
-from crescando.routing.rubberband.messages import MessageId
+from crescando.routing.control import MessageId
 from crescando.types import FULL_RING, ProcessId
 
 PIECE_S, OPERATIONS_S, IDLE_S = 0.003, 0.002, 0.005

@@ -27,8 +27,8 @@ from crescando.protocol.loads import (
 from crescando.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.staging import AGAIN_S, FETCH_S, SAID_MAX, VAIN_MAX, Staging
-from crescando.routing.rubberband.loads import Load, LoadOrder, Loads, digest_of
-from crescando.routing.rubberband.messages import HaveLoad, Winner
+from crescando.routing.control import HaveLoad, Winner
+from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
 from crescando.schema import DataType
 from crescando.types import KeyRange, LoadId, ProcessId, Scope
 

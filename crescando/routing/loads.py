@@ -27,7 +27,7 @@ import msgspec
 
 from crescando.errors import LOAD_GONE, LOAD_PARTLY
 from crescando.routing.base import Refusal
-from crescando.routing.rubberband.messages import (
+from crescando.routing.control import (
     AbortLoad,
     BeginLoad,
     CloseLoad,

@@ -14,13 +14,7 @@ import msgspec
 
 from crescando.errors import CrescandoError, UnknownTableError
 from crescando.routing.base import Refusal
-from crescando.routing.rubberband.messages import (
-    AddColumn,
-    CatalogMessage,
-    CreateTable,
-    DropColumn,
-    DropTable,
-)
+from crescando.routing.control import AddColumn, CatalogMessage, CreateTable, DropColumn, DropTable
 from crescando.schema import RangePartition, TableSchema
 
 
