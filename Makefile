@@ -4,6 +4,7 @@ PYTHON ?= python3
 VENV := .venv
 BIN := $(VENV)/bin
 READY := $(VENV)/.ready
+PLUGINS := $(dir $(wildcard plugins/*/pyproject.toml))
 LOCK := requirements.lock
 INSTALL := $(BIN)/python -m pip install --quiet --constraint $(LOCK)
 # Two workers, because the smallest supported machine has two cores.
@@ -154,6 +155,6 @@ $(VENV)/.demo: pyproject.toml $(LOCK) | $(BIN)/python
 	$(INSTALL) -e '.[demo]'
 	touch $@
 
-$(READY): pyproject.toml $(LOCK) | $(BIN)/python
-	$(INSTALL) -e '.[test,lint,docs]'
+$(READY): pyproject.toml $(LOCK) $(wildcard plugins/*/pyproject.toml) | $(BIN)/python
+	$(INSTALL) -e '.[test,lint,docs]' $(addprefix -e ,$(PLUGINS))
 	touch $@

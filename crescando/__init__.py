@@ -30,6 +30,7 @@ from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.client.transaction import Transaction
 from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.registry import plugin
 from crescando.runtime.interpreter import tune_interpreter
 from crescando.schema import ColumnDef, DataType, HashPartition, RangePartition, TableSchema
 
@@ -75,6 +76,7 @@ __all__ = [
     "lit",
     "open",
     "param",
+    "plugin",
     "restore",
     "schema_from",
     "tune_interpreter",

@@ -23,6 +23,10 @@ class SpecError(CrescandoError):
     """A cluster setting, schema or administrative request is invalid."""
 
 
+class PluginError(SpecError):
+    """A plug-in is missing, has another version, failed or lacks a capability. The message names it."""
+
+
 class ClosedError(CrescandoError):
     """The store, session or handle has been closed."""
 

@@ -387,3 +387,8 @@ def _rows(shape: Shape, reads: list[tuple[Operation, list[list[Any]]]]) -> Rows:
 
 def _column(kind: DataType, values: list[Any]) -> Column:
     return to_column(as_value(values, kind))
+
+
+def create(workers: object) -> KvEngine:
+    """The factory of the engine plug-in ``kv``."""
+    return KvEngine()

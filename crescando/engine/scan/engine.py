@@ -432,3 +432,8 @@ def _sound(plan: Plan, table: Table, members: Members, answers: Answers) -> Mask
             kind = "schema" if isinstance(fault, StaleShape) else "invalid"
             answers.failed(members, local, kind, str(fault))
     return sound
+
+
+def create(workers: Workers) -> ScanEngine:
+    """The factory of the engine plug-in ``scan``."""
+    return ScanEngine(workers=workers)

@@ -1,0 +1,155 @@
+"""Find plug-ins by name, through the entry-point groups ``crescando.<kind>``.
+
+An entry point names a factory, usually a class, which receives the options as keyword arguments. Its
+``version`` attribute (1 by default) must change whenever it becomes incompatible with running peers or
+stored data. Only plug-ins that are asked for are imported.
+"""
+
+from __future__ import annotations
+
+import json
+from collections.abc import Callable
+from dataclasses import dataclass
+from functools import cache
+from importlib.metadata import EntryPoint, entry_points
+from typing import Any
+
+import msgspec
+
+from crescando.errors import PluginError
+
+KINDS = ("transport", "consensus", "routing", "engine", "partitioner", "placement")
+
+Factory = Callable[..., Any]
+
+_PASSED: dict[tuple[str, str], Factory] = {}
+"""Factories that were passed as objects and are not installed; only this process can find them."""
+
+
+@dataclass(frozen=True, slots=True)
+class Configured:
+    """A plug-in with options; created by `plugin`."""
+
+    plugin: str | Factory
+    options: str
+
+
+class Plugin(msgspec.Struct, frozen=True, array_like=True):
+    """A selected plug-in as processes compare and store it; `options` is canonical JSON."""
+
+    kind: str
+    name: str
+    version: str
+    options: str = "{}"
+
+    def __str__(self) -> str:
+        return f"{self.kind} plug-in {self.name!r}"
+
+    @property
+    def factory(self) -> Any:
+        """The factory; raises `PluginError` if it is not installed here in this version."""
+        factory = _load(self.kind, self.name)
+        if version_of(factory) != self.version:
+            raise PluginError(
+                f"{self} has version {version_of(factory)} here, but the store uses version {self.version}; "
+                "install the matching release"
+            )
+        return factory
+
+    def call(self, *arguments: Any, method: str = "") -> Any:
+        """Call the factory, or one of its methods, with the options; any failure is a `PluginError`."""
+        factory = self.factory
+        try:
+            return (getattr(factory, method) if method else factory)(*arguments, **json.loads(self.options))
+        except PluginError:
+            raise
+        except Exception as error:
+            raise PluginError(f"{self} cannot be used: {str(error) or type(error).__name__}") from error
+
+
+Choice = str | Factory | Configured
+"""How users name a plug-in."""
+
+
+def plugin(name: str | Factory, /, **options: Any) -> Configured:
+    """Select a plug-in with options: ``crescando.open(routing=crescando.plugin("static", tables=...))``.
+
+    Parameters
+    ----------
+    name : str or callable
+        The name of an installed plug-in, or a factory.
+    **options
+        Strings, numbers, booleans, lists and dicts. Dict keys are sorted.
+    """
+    try:
+        return Configured(name, json.dumps(options, sort_keys=True, allow_nan=False))
+    except (TypeError, ValueError) as error:
+        raise PluginError(f"the options of plug-in {name!r} must be JSON values: {error}") from error
+
+
+def select(kind: str, choice: Choice) -> Plugin:
+    """Resolve a user's choice; raises `PluginError` if there is no such plug-in."""
+    given, options = (choice.plugin, choice.options) if isinstance(choice, Configured) else (choice, "{}")
+    if not isinstance(given, str) and not callable(given):
+        raise PluginError(f"{kind} must be a name or a factory, not {given!r}; pass the class itself")
+    name = given if isinstance(given, str) else _name_of(kind, given)
+    return Plugin(kind, name, version_of(_load(kind, name)), options)
+
+
+def installed(kind: str) -> list[EntryPoint]:
+    """Return the entry points of one kind, sorted by name."""
+    return sorted(_entry_points(kind), key=lambda each: each.name)
+
+
+def version_of(factory: object) -> str:
+    """Return the compatibility version of a factory."""
+    return str(getattr(factory, "version", 1))
+
+
+def refresh() -> None:
+    """Forget what is installed, after ``sys.path`` or its packages have changed."""
+    _all_entry_points.cache_clear()
+    _import.cache_clear()
+
+
+@cache
+def _all_entry_points() -> tuple[EntryPoint, ...]:
+    found = entry_points()
+    return tuple(each for kind in KINDS for each in found.select(group=f"crescando.{kind}"))
+
+
+def _entry_points(kind: str) -> list[EntryPoint]:
+    return [each for each in _all_entry_points() if each.group == f"crescando.{kind}"]
+
+
+def _name_of(kind: str, factory: Factory) -> str:
+    path = f"{getattr(factory, '__module__', '')}:{getattr(factory, '__qualname__', type(factory).__name__)}"
+    package = path.partition(":")[0].partition(".")[0]
+    for entry in installed(kind):
+        if entry.module.partition(".")[0] == package and _import(kind, entry.name) is factory:
+            return entry.name
+    # Lambdas and redefined classes share a path, and an open store must keep the one that it was given.
+    name = path
+    while _PASSED.setdefault((kind, name), factory) != factory:
+        name += "'"
+    return name
+
+
+def _load(kind: str, name: str) -> Any:
+    return _PASSED.get((kind, name)) or _import(kind, name)
+
+
+@cache
+def _import(kind: str, name: str) -> Any:
+    found = {each.value: each for each in _entry_points(kind) if each.name == name}
+    if not found:
+        names = ", ".join(each.name for each in installed(kind)) or "none"
+        raise PluginError(
+            f"{kind} plug-in {name!r} is not installed (installed: {names}); install it or correct the name"
+        )
+    if len(found) > 1:
+        raise PluginError(f"{kind} plug-in {name!r} is provided by {' and '.join(found)}; uninstall one")
+    try:
+        return next(iter(found.values())).load()
+    except Exception as error:
+        raise PluginError(f"{kind} plug-in {name!r} cannot be imported: {error!r}; reinstall it") from error
