@@ -15,6 +15,7 @@ from typing import Any, Protocol, get_args, get_type_hints
 import msgspec
 import numpy as np
 
+from crescando.errors import SessionRefusedError
 from crescando.types import ProcessId
 
 Decode = Callable[[bytes | memoryview], Any]
@@ -164,3 +165,29 @@ class Transport(ABC):
 
     def flush(self) -> None:  # noqa: B027  # Most transports have nothing to do.
         """Transmit buffered messages; the driver calls this at the end of each iteration."""
+
+
+class NetworkTransport(Transport):
+    """A transport between operating-system processes, which authenticates its peers.
+
+    An address is a host and a port, as in the cluster file; the transport decides what they mean.
+    """
+
+    @abstractmethod
+    async def listen(self, address: tuple[str, int]) -> tuple[str, int]:
+        """Accept connections for all attached processes and return the address; port 0 takes a free one.
+
+        Raises `OSError` if the address is in use or unusable.
+        """
+
+    @abstractmethod
+    async def ask(self, address: tuple[str, int]) -> tuple[ProcessId, ...]:
+        """Return the authenticated processes at an address, or raise `SessionRefusedError`."""
+
+    @abstractmethod
+    def error_of(self, peer: ProcessId) -> SessionRefusedError | None:
+        """Return why the last connection to a peer failed; None if it is open or was never requested."""
+
+    @abstractmethod
+    def close(self) -> None:
+        """Release the addresses and detach every process. Safe to call twice."""

@@ -150,6 +150,11 @@ class Connection(asyncio.Protocol):
         return str(name[0]) if isinstance(name, tuple) else ""
 
     @property
+    def raw_socket(self) -> socket.socket:
+        """The event loop's view of the socket, for reading its options."""
+        return cast("socket.socket", self._transport.get_extra_info("socket"))
+
+    @property
     def ssl_object(self) -> Any:
         """The TLS session's `ssl.SSLObject`, or None without TLS."""
         return self._tls.ssl_object if self._tls is not None else None

@@ -6,6 +6,7 @@ decides whether a peer is who it says it is.
 
 from __future__ import annotations
 
+import hashlib
 from collections.abc import Callable
 from dataclasses import dataclass
 from typing import TypeVar
@@ -13,6 +14,7 @@ from typing import TypeVar
 import msgspec
 
 from crescando.errors import RemoteProtocolError
+from crescando.registry import Plugin
 from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
@@ -108,6 +110,20 @@ class SocketLimits:
         return self.client_bytes_max - CLIENT_ROOM_BYTES
 
 
+class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
+    """A plug-in in a handshake. Its options are hashed, because they may exceed the frame limit."""
+
+    kind: str
+    name: str
+    version: str
+    options: bytes
+
+    @classmethod
+    def of(cls, plugin: Plugin) -> Fingerprint:
+        """Return the fingerprint of a plug-in."""
+        return cls(plugin.kind, plugin.name, plugin.version, hashlib.sha256(plugin.options.encode()).digest())
+
+
 class Hello(msgspec.Struct, frozen=True, array_like=True):
     """Who dials whom, in which cluster, and which of the dialler's attempts this is."""
 
@@ -116,6 +132,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
     sender: ProcessId
     receiver: ProcessId
     attempt: int
+    plugins: tuple[Fingerprint, ...] = ()
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
@@ -202,7 +219,26 @@ def decode_word(kind: type[W], body: bytes) -> W:
 def _processes(value: object) -> tuple[ProcessId, ...]:
     if isinstance(value, ProcessId):
         return (value,)
-    return value if isinstance(value, tuple) else ()
+    return tuple(each for each in value if isinstance(each, ProcessId)) if isinstance(value, tuple) else ()
+
+
+def plugin_mismatch(hello: Hello, plugins: tuple[Fingerprint, ...]) -> str:
+    """Describe the first difference among the kinds that both sides name; empty if there is none."""
+    by_kind = {each.kind: each for each in plugins}
+    for theirs in hello.plugins:
+        ours = by_kind.get(theirs.kind, theirs)
+        if ours == theirs:
+            continue
+        uses = f"{hello.sender} uses {ours.kind} plug-in {theirs.name!r:.100}"
+        if theirs.name != ours.name:
+            return f"{uses}, but {hello.receiver} uses {ours.name!r}; select the same one on both"
+        if theirs.version != ours.version:
+            return (
+                f"{uses} version {theirs.version!r:.40}, but {hello.receiver} uses version "
+                f"{ours.version!r}; install the same release on both"
+            )
+        return f"{uses} with different options than {hello.receiver}; set the same options on both"
+    return ""
 
 
 def fault_of(peer: ProcessId, cluster: str, mine: str, certificate: Certificate | None) -> str:

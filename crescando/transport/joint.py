@@ -11,7 +11,6 @@ from collections.abc import Callable
 
 from crescando.errors import CredentialsError
 from crescando.transport.base import Endpoint, Transport
-from crescando.transport.inprocess import InProcessHub
 from crescando.types import ProcessId
 
 logger = logging.getLogger(__name__)
@@ -28,10 +27,10 @@ class JointTransport(Transport):
 
     Parameters
     ----------
-    near : InProcessHub
+    near : Transport
     """
 
-    def __init__(self, near: InProcessHub) -> None:
+    def __init__(self, near: Transport) -> None:
         self._near = near
         self._far: Transport | None = None
         self._admit: Admit = _nobody_asks
@@ -70,6 +69,7 @@ class JointTransport(Transport):
         self._near.connect(process, peer)
 
     def flush(self) -> None:
+        self._near.flush()
         if self._far is not None:
             self._far.flush()
 

@@ -20,11 +20,14 @@ from __future__ import annotations
 import asyncio
 import logging
 import random
-from typing import Any
+import socket
+from collections.abc import Callable
+from typing import Any, TypeVar
 
 from crescando.errors import CredentialsError, RemoteProtocolError, SessionRefusedError
+from crescando.registry import Plugin
 from crescando.transport.audit import Audit
-from crescando.transport.base import Codec, Decode, Endpoint, Transport
+from crescando.transport.base import Codec, Decode, Endpoint, NetworkTransport
 from crescando.transport.causes import DISCONNECTS, PEER_CLOSED, Cause, words_of
 from crescando.transport.connection import Connection
 from crescando.transport.credentials import PROTOCOL_NAME, Credentials
@@ -36,6 +39,7 @@ from crescando.transport.handshake import (
     PROTOCOL,
     REASON_CHARACTERS_MAX,
     Address,
+    Fingerprint,
     Hello,
     Here,
     Locate,
@@ -46,6 +50,7 @@ from crescando.transport.handshake import (
     decode_word,
     encode_word,
     fault_of,
+    plugin_mismatch,
     said,
 )
 from crescando.transport.identity import certificate_of
@@ -57,11 +62,12 @@ from crescando.types import ProcessId
 
 logger = logging.getLogger(__name__)
 
+_Address = TypeVar("_Address", tuple[str, int], str)
 
 _NOTHING: tuple[Any, bytes] = object(), b""
 
 
-class SocketTransport(Transport):
+class SocketTransport(NetworkTransport):
     """Carries the sessions of the processes of one operating-system process.
 
     Parameters
@@ -77,6 +83,8 @@ class SocketTransport(Transport):
         Without them nothing is encrypted and nobody's identity is proven.
     rng : random.Random, optional
         Draws the pauses before a peer is dialled anew.
+    plugins : tuple of Plugin, optional
+        Compared in the handshake with those of the same kinds that the peer names.
 
     Attributes
     ----------
@@ -99,6 +107,7 @@ class SocketTransport(Transport):
         limits: SocketLimits | None = None,
         credentials: Credentials | None = None,
         rng: random.Random | None = None,
+        plugins: tuple[Plugin, ...] = (),
     ) -> None:
         self.limits = limits or SocketLimits()
         self.cluster = cluster
@@ -107,6 +116,7 @@ class SocketTransport(Transport):
         self._encode, self._decoder_for = codec
         self._locate = locate
         self._credentials = credentials
+        self._plugins = tuple(map(Fingerprint.of, plugins))
         self._rng = rng or random.Random()
         self._servers: list[asyncio.Server] = []
         self._endpoints: dict[ProcessId, Endpoint] = {}
@@ -187,19 +197,15 @@ class SocketTransport(Transport):
             if link.is_connected:
                 link.connection.close()
 
-    async def listen(self, address: Address) -> Address:
-        """Listen for sessions; port 0 takes a free one. Gives the address listened at."""
+    async def listen(self, address: _Address) -> _Address:
+        """Accept connections and return the address; port 0 takes a free one."""
         if isinstance(address, str):
             server = await self._loop.create_unix_server(self._accept, address)
-            self._servers.append(server)
-            self._tending.start()
-            return address
-        host, port = address
-        server = await self._loop.create_server(self._accept, host, port, backlog=2048)
+        else:
+            server, address = await self.start_server(self._accept, address)
         self._servers.append(server)
         self._tending.start()
-        name = server.sockets[0].getsockname()
-        return str(name[0]), int(name[1])
+        return address
 
     def close(self) -> None:
         """Listen no more and end every session, without a word to anybody here."""
@@ -212,6 +218,29 @@ class SocketTransport(Transport):
             link.is_routine_close = True
             connection.close("the transport is closed")
         self._tending.stop()
+
+    # Hooks for other kinds of socket.
+
+    async def start_server(
+        self, protocol: Callable[[], asyncio.Protocol], address: tuple[str, int]
+    ) -> tuple[asyncio.Server, tuple[str, int]]:
+        """Return a listening server and its actual address, or raise `OSError`."""
+        server = await self._loop.create_server(protocol, *address, backlog=2048)
+        name = server.sockets[0].getsockname()
+        return server, (str(name[0]), int(name[1]))
+
+    async def open_connection(
+        self, protocol: Callable[[], asyncio.Protocol], address: tuple[str, int]
+    ) -> None:
+        """Connect a new protocol instance to an address, or raise `OSError`."""
+        await self._loop.create_connection(protocol, *address)
+
+    def check_peer(self, connected: socket.socket) -> str:
+        """Return a reason to refuse a socket's peer permanently, or an empty string.
+
+        Both ends call it before they send or accept a frame, in addition to verifying certificates.
+        """
+        return ""
 
     # Transport.
 
@@ -270,7 +299,7 @@ class SocketTransport(Transport):
         if isinstance(address, str):
             await self._loop.create_unix_connection(lambda: self._connection(link), address)
         else:
-            await self._loop.create_connection(lambda: self._connection(link), *address)
+            await self.open_connection(lambda: self._connection(link), address)
 
     def _refuse(self, pair: Pair, cause: Cause) -> None:
         if self._give_up(pair):
@@ -335,7 +364,7 @@ class SocketTransport(Transport):
             wanted = link.dialled[1]
             fault = fault or fault_of(wanted, self.cluster, self.cluster, link.certificate)
             if not fault:
-                hello = Hello(PROTOCOL, self.cluster, *link.dialled, link.attempt)
+                hello = Hello(PROTOCOL, self.cluster, *link.dialled, link.attempt, self._plugins)
                 self._say(connection, FrameKind.HELLO, encode_word(hello))
         elif link.question is not None and not fault:
             self._say(connection, FrameKind.WHO, encode_word(Who(PROTOCOL, self.cluster)))
@@ -344,8 +373,13 @@ class SocketTransport(Transport):
 
     def _prove(self, link: Link) -> str:
         """Take what the peer has proven; says why that is not enough, if it is not."""
-        if self._credentials is None:
-            return ""
+        try:
+            fault = self.check_peer(link.connection.raw_socket)
+        except Exception as error:
+            # The event loop would only log this and keep the connection, with its peer unchecked.
+            fault = f"{type(self).__name__}.check_peer() failed: {error!r}"
+        if fault or self._credentials is None:
+            return fault
         ssl_object = link.connection.ssl_object
         certificate = link.certificate = certificate_of(ssl_object)
         if certificate is None:
@@ -440,6 +474,7 @@ class SocketTransport(Transport):
     def _on_hello(self, link: Link, hello: Hello) -> None:
         pair = hello.receiver, hello.sender
         fault = fault_of(hello.sender, hello.cluster, self.cluster, link.certificate)
+        fault = fault or plugin_mismatch(hello, self._plugins)
         decode: Decode | None = None
         if not fault:
             decode = self._decoder_of(link, hello.sender, hello.receiver)
