@@ -32,6 +32,12 @@ port = 7421
 count = 3
 port = 7461
 
+[storage]
+# memory_bytes = 4_000_000_000  # per node; by default a share of the host's memory
+
+[monitoring]            # /metrics, /healthz and /readyz at each node's port + 2000
+enabled = false
+
 [addresses]             # for several hosts, list every node
 # s1 = "10.0.0.1:7421"
 """
