@@ -199,6 +199,8 @@ def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[st
     transformation: Transformation | None = None
     try:
         transformation = wish.resolve(config, weights)
+        if problem := config.violation(transformation):
+            raise Refusal(problem)
         plan = make_plan(
             ring,
             transformation,

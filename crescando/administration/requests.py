@@ -9,6 +9,7 @@ incarnation is meant then.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Literal, get_args
 
@@ -51,11 +52,11 @@ class Wish:
     ----------
     action : str
     process : ProcessId or str, optional
-        The newcomer of an expansion, by default the first standby; whom else it is about.
+        The newcomer of an expansion, by default the first permitted standby; whom else it is about.
     at : int, optional
         A ring position; by default the one that lightens the heaviest process most.
     by : ProcessId or str, optional
-        Who takes the place; by default the first standby.
+        Who takes the place; by default the first permitted standby.
     force : bool
         Whether a contraction may leave fewer copies than are promised, or than live now.
 
@@ -108,15 +109,20 @@ class Wish:
         ring = config.target
         match self.action:
             case "expand":
-                process = self._newcomer(self.process, config)
-                at = best_position(ring, process, weights) if self.at is None else self.at
-                return Expand(process, at)
+                newcomers = self._newcomers(self.process, config)
+                return _preferred(config, (self._expand(each, config, weights) for each in newcomers))
             case "contract":
                 return Contract(self._placed(self.process, config, ring), self.force)
             case "replace":
-                return Replace(self._placed(self.process, config, ring), self._newcomer(self.by, config))
+                process = self._placed(self.process, config, ring)
+                return _preferred(config, (Replace(process, by) for by in self._newcomers(self.by, config)))
             case "rebalance":
                 return self._rebalance(config, ring, weights)
+
+    def _expand(self, process: ProcessId, config: Rubberband, weights: Weights) -> Expand:
+        if self.at is not None:
+            return Expand(process, self.at)
+        return Expand(process, best_position(config.target, process, weights, permits=config.permits))
 
     def _rebalance(self, config: Rubberband, ring: Ring, weights: Weights) -> Rebalance:
         weights = weights.or_widths()
@@ -132,12 +138,17 @@ class Wish:
         else:
             movable = sorted(able(config) & set(ring.processes))
         before = max(loads(ring, weights).values())
-        found = []
-        for process in movable:
-            change = Rebalance(process, best_position(ring, process, weights))
-            found.append((max(loads(transformed(ring, change), weights).values()), change.process, change))
-        if not found:
+        if not movable:
             raise SpecError("no process on the ring is responding; retry later")
+        moves = [
+            Rebalance(each, best_position(ring, each, weights, permits=config.permits)) for each in movable
+        ]
+        found = [
+            (max(loads(transformed(ring, move), weights).values()), move.process, move)
+            for move in filter(config.permits, moves)
+        ]
+        if not found:
+            raise SpecError(config.violation(moves[0]))
         heaviest, _, change = min(found)
         if heaviest > before * (1 - GAIN_MIN):
             raise SpecError(
@@ -147,18 +158,18 @@ class Wish:
         return change
 
     @staticmethod
-    def _newcomer(name: Name | None, config: Rubberband) -> ProcessId:
+    def _newcomers(name: Name | None, config: Rubberband) -> tuple[ProcessId, ...]:
         if name is None:
             waiting = standbys(config)
             if not waiting:
                 raise SpecError(
                     "no storage process is on standby; start one (it joins automatically) and retry"
                 )
-            return waiting[0]
+            return waiting
         process = identify(name, known_storages(config), ON_RING)
         if process not in config.storages:
             raise SpecError(f"{process} has failed or has left; restart its node to rejoin as a standby")
-        return process
+        return (process,)
 
     @staticmethod
     def _placed(name: Name | None, config: Rubberband, ring: Ring) -> ProcessId:
@@ -168,6 +179,12 @@ class Wish:
             behind = " after the changes in progress complete" if process in config.ring.processes else ""
             raise SpecError(f"{process} has no ring position{behind}: it was replaced or is on standby")
         return process
+
+
+def _preferred(config: Rubberband, options: Iterator[Transformation]) -> Transformation:
+    """Return the first option that the placement permits, or else the first, whose plan reports why not."""
+    first = next(options)
+    return first if config.permits(first) else next(filter(config.permits, options), first)
 
 
 def able(config: Rubberband) -> frozenset[ProcessId]:

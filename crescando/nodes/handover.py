@@ -85,9 +85,8 @@ class Handover:
     async def run(self) -> str:
         """Return an empty string once stopping loses no rows, or else the obstacle."""
         core = self._hosted.core
-        if not isinstance(core, Storage) or not core.tables:
+        if not isinstance(core, Storage) or not core.tables or not isinstance(core.config, Rubberband):
             return ""
-        assert isinstance(core.config, Rubberband)
         self.is_last = holds_last_copy(core.me, core.config.ring, core.config.storages - {core.me})
         progress_s = time.monotonic()
         while True:
@@ -152,6 +151,8 @@ class Handover:
                 return ""
         if self._attempts:
             return "its moves were refused or aborted (see 'crescando events')"
+        if config.placement is not None:
+            return f"no other storage node that {config.placement} allows can take its rows"
         return "no other storage node can take its rows"
 
     def _report(self, me: ProcessId, obstacle: str) -> None:

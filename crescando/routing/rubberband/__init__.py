@@ -1,7 +1,7 @@
 """Rubberband: an elastic ring with successor replication.
 
 Entry point: `config.Rubberband`.
-Reading order: ring, messages, config, cover, changes, planner.
+Reading order: ring, messages, config, cover, changes, planner, zones.
 """
 
 from crescando.routing.catalog import Catalog

@@ -44,7 +44,7 @@ class RingBalancer:
         known = Weights.of(weights)
         if config.changes or max(loads(config.ring, known).values()) < max(1, rows_min):
             return None
-        best = lightening(config.ring, known, config.ring.processes)
+        best = lightening(config.ring, known, config.ring.processes, config.permits)
         if best is None or best.gain < gain:
             return None
         return planned(config, best.change)

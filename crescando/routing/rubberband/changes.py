@@ -128,7 +128,7 @@ def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, member
         raise Refusal(f"{orphan} would have no live replica")
     _check_lives(body.transformation, difference, membership.storages)
     rings = (target_of(ring, changes[:n]) for n in range(len(changes) + 1))
-    cuts = tuple(sorted({border for each in (*rings, difference.after) for border in each.ids}))
+    cuts = tuple(sorted({border for each in (*rings, difference.after) for border in each.borders}))
     return (*changes, Change(at, body.transformation, body.copies, cuts=cuts))
 
 

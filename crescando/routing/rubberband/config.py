@@ -19,11 +19,13 @@ import msgspec
 import numpy as np
 
 from crescando.errors import RemoteProtocolError, SpecError
+from crescando.registry import Plugin, select
 from crescando.routing.base import Refusal, Route, Routes
 from crescando.routing.batch import Message, Submission
 from crescando.routing.catalog import EMPTY_CATALOG, Catalog
 from crescando.routing.control import (
     AddColumn,
+    Command,
     CommitLoad,
     CreateTable,
     Denied,
@@ -43,14 +45,18 @@ from crescando.routing.control import (
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
+from crescando.routing.membership import Membership, Vote
+from crescando.routing.placement import Labels, rule_of
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.changes import Changes, begun, place_of, receivers, settled, target_of
-from crescando.routing.rubberband.cover import NOWHERE, Cover
-from crescando.routing.rubberband.membership import Membership, Vote
+from crescando.routing.rubberband.cover import NOWHERE, Cover, ZonedCover
+from crescando.routing.rubberband.keyspace import Replace, Transformation, transformed
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring, spread_ids
 from crescando.routing.rubberband.run import MALFORMED, route_run
 from crescando.routing.rubberband.transfers import Transfer, borders, transfers, wanted
+from crescando.routing.rubberband.zones import initial_ring, violation
+from crescando.routing.store import Founding, ReplicaSet
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
 
@@ -72,6 +78,9 @@ class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6")
     loads: Loads
     headroom: Headroom = NO_SHORTAGE
     retired: tuple[str, ...] = ()
+    placement: Plugin | None = None
+    labels: tuple[tuple[ProcessId, Labels], ...] = ()
+    zones: tuple[KeyRange, ...] = (FULL_RING,)
 
 
 # An enumeration's member costs ten times a name of the module.
@@ -109,10 +118,14 @@ class Rubberband:
         The storage processes that are short of memory.
     retired : tuple of str
         The storage and super nodes that left on purpose and have not rejoined, sorted.
+    placement : Plugin or None
+        The rule that the ring and every queued change satisfy.
+    labels : tuple of (ProcessId, labels)
+        The labelled storage processes that are members or hold a ring position, sorted.
 
     Notes
     -----
-    `genesis` makes the first one; all others come from `apply` and `decode`.
+    `found` or `genesis` makes the first one; all others come from `apply` and `decode`.
     """
 
     ring: Ring
@@ -123,7 +136,21 @@ class Rubberband:
     loads: Loads = NO_LOADS
     headroom: Headroom = NO_SHORTAGE
     retired: tuple[str, ...] = ()
+    placement: Plugin | None = None
+    labels: tuple[tuple[ProcessId, Labels], ...] = ()
     _memo: _Memo = field(init=False, compare=False, repr=False, default_factory=_Memo)
+
+    @classmethod
+    def found(cls, founding: Founding, ring_ids: Sequence[int] | None = None) -> Self:
+        """Return the first configuration of a store; see `genesis`."""
+        return cls.genesis(
+            storages=founding.storages,
+            replication=founding.replication,
+            supers=founding.supers,
+            ring_ids=ring_ids,
+            labels=founding.labels,
+            placement=founding.placement,
+        )
 
     @classmethod
     def genesis(
@@ -134,6 +161,8 @@ class Rubberband:
         supers: Iterable[ProcessId] = (),
         clients: Iterable[ProcessId] = (),
         ring_ids: Sequence[int] | None = None,
+        labels: Mapping[str, Mapping[str, str]] | None = None,
+        placement: Plugin | None = None,
     ) -> Self:
         """Give the configuration a cluster begins with.
 
@@ -145,7 +174,10 @@ class Rubberband:
         supers, clients : iterable of ProcessId, optional
         ring_ids : sequence of int, optional
             The identifier of each storage process, in their order; evenly
-            spaced from 0 by default.
+            spaced within each zone by default.
+        labels : mapping, optional
+            The labels of each node, by node name.
+        placement : Plugin, optional
 
         Raises
         ------
@@ -153,6 +185,8 @@ class Rubberband:
             If a process has another role than its place says, or there is no
             such ring (more replicas than storage processes, identifiers not
             distinct, …).
+        PluginError
+            If the placement fails or cannot be met.
         """
         members = {"client": frozenset(clients), "storage": frozenset(storages), "super": frozenset(supers)}
         for role, processes in members.items():
@@ -164,7 +198,41 @@ class Rubberband:
             raise SpecError(f"{len(ids)} ring ids were given for {len(storages)} processes")
         placed = sorted(zip(ids, storages, strict=True))
         ring = Ring(tuple(at for at, _ in placed), tuple(process for _, process in placed), replication)
-        return cls(ring, Membership(members["client"], members["storage"], members["super"]))
+        known = {
+            process: tuple(sorted(given.items()))
+            for process in sorted(storages)
+            if labels and (given := labels.get(process.node))
+        }
+        if placement is not None:
+            ring = initial_ring(
+                rule_of(placement), storages, replication, known, None if ring_ids is None else ids
+            )
+        membership = Membership(members["client"], members["storage"], members["super"])
+        return cls(ring, membership, placement=placement, labels=tuple(known.items()))
+
+    def labels_of(self, process: ProcessId) -> Mapping[str, str]:
+        """Return the labels that a storage process joined with."""
+        return dict(dict(self.labels).get(process, ()))
+
+    def violation(self, transformation: Transformation) -> str:
+        """Return why the placement forbids a change after those in progress, or an empty string."""
+        if self.placement is None:
+            return ""
+        # A process that cannot load the plug-in must fail, not reach a different verdict than its peers.
+        rule = rule_of(self.placement)
+        try:
+            after = transformed(self.target, transformation)
+        except SpecError as error:
+            return f"{error} ({self.placement})"
+        return violation(rule, after, dict(self.labels))
+
+    def permits(self, transformation: Transformation) -> bool:
+        """Return whether the placement allows a change after those in progress."""
+        return not self.violation(transformation)
+
+    def standbys_for(self, process: ProcessId) -> tuple[ProcessId, ...]:
+        """Return the standbys that the placement allows to replace a ring member."""
+        return tuple(by for by in self.standbys if self.permits(Replace(process, by)))
 
     @property
     def clients(self) -> frozenset[ProcessId]:
@@ -214,6 +282,23 @@ class Rubberband:
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
         """Give the arcs of a ring member, ascending, failed or not; none for others."""
         return self.ring.owned_arcs(process)
+
+    @property
+    def plugin(self) -> Plugin:
+        """The plug-in that implements this Config."""
+        return select("routing", "rubberband")
+
+    def stores(self, process: ProcessId, table: int) -> bool:
+        """Return True: all tables share the ring."""
+        return True
+
+    def transaction_refusal(self, tables: Sequence[int]) -> str:
+        """Return an empty string: all tables share the ring."""
+        return ""
+
+    def replica_sets(self) -> tuple[ReplicaSet, ...]:
+        """Return the live owners of each key range, in ring order."""
+        return tuple(ReplicaSet(arc, self.live_owners(arc), self.ring.promised) for arc in self.ring.arcs)
 
     def holders(self, scope: Scope) -> frozenset[ProcessId]:
         """Give the ring members that hold anything of some ranges, failed or not."""
@@ -324,6 +409,9 @@ class Rubberband:
                     self.loads,
                     self.headroom,
                     self.retired,
+                    self.placement,
+                    self.labels,
+                    self.ring.zones,
                 )
             )
         return self._memo.encoded
@@ -339,7 +427,7 @@ class Rubberband:
         """
         try:
             encoded = _DECODER.decode(data)
-            ring = Ring(encoded.ids, encoded.processes, encoded.replication, encoded.promised)
+            ring = Ring(encoded.ids, encoded.processes, encoded.replication, encoded.promised, encoded.zones)
             target_of(ring, encoded.changes)
         except (msgspec.MsgspecError, SpecError, ValueError, RecursionError) as error:
             raise RemoteProtocolError(f"malformed configuration: {error}") from error
@@ -358,6 +446,8 @@ class Rubberband:
             encoded.loads,
             encoded.headroom,
             encoded.retired,
+            encoded.placement,
+            encoded.labels,
         )
 
     def digest(self) -> bytes:
@@ -393,7 +483,8 @@ class Rubberband:
 
     def _cover(self) -> Cover:
         if self._memo.cover is None:
-            self._memo.cover = Cover(self.ring, self.storages, self.pending, self._receiving())
+            kind = ZonedCover if len(self.ring.zones) > 1 else Cover
+            self._memo.cover = kind(self.ring, self.storages, self.pending, self._receiving())
         return self._memo.cover
 
     def _receiving(self) -> dict[ProcessId, int]:
@@ -407,6 +498,14 @@ class Rubberband:
         body = admitted(
             message, self.membership, self.ring, self.catalog, self.changes, self.layout, self.loads
         )
+        if isinstance(body, Reconfigure) and (problem := self.violation(body.transformation)):
+            raise Refusal(problem)
+        if (
+            isinstance(body, CreateTable)
+            and self.placement
+            and (problem := rule_of(self.placement).table_refusal(body.schema))
+        ):
+            raise Refusal(problem)
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
             outcome = self._cover().write(self.ring.mask((FULL_RING,)))
             if isinstance(outcome, Refusal):
@@ -427,7 +526,7 @@ class Rubberband:
         membership, changes, layout = self.membership, self.changes, self.layout
         at = MessageId(message.sender, message.number)
         match body:
-            case None | Pin() | Sync() | Denied():
+            case None | Pin() | Sync() | Denied() | Command():
                 return self, frozenset()
             case Join(process):
                 membership = membership.joined(process)
@@ -461,6 +560,9 @@ class Rubberband:
             known, node = set(self.retired), {body.process.node}
             retired = known | node if isinstance(body, Leave) else known - node
             after = self._sharing(replace(after, retired=tuple(sorted(retired))))
+        if isinstance(body, Join) and body.process.role == "storage" and body.labels:
+            joined = body.process, tuple(sorted(body.labels))
+            after = self._sharing(replace(after, labels=tuple(sorted((*after.labels, joined)))))
         return after, gone
 
     def _settled(
@@ -472,8 +574,15 @@ class Rubberband:
         if is_new_layout or len(changes) < len(self.changes):
             layout = at
         headroom = self.headroom.among(membership.storages)
+        labels = tuple(each for each in self.labels if each[0] in membership or each[0] in ring.processes)
         after = replace(
-            self, ring=ring, membership=membership, layout=layout, changes=left, headroom=headroom
+            self,
+            ring=ring,
+            membership=membership,
+            layout=layout,
+            changes=left,
+            headroom=headroom,
+            labels=labels,
         )
         return (self if after == self else self._sharing(after)), gone
 

@@ -29,7 +29,8 @@ that process, and leaving it out would make its replica diverge.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import math
+from collections.abc import Iterator, Mapping
 from types import MappingProxyType
 
 import numpy as np
@@ -83,6 +84,17 @@ class Cover:
         receiving: Mapping[ProcessId, int] = NOBODY,
     ) -> None:
         self.ring = ring
+        self._routes: dict[tuple[int, int, int], Route] = {}
+        self._runs: dict[int, tuple[Submission, int, int, Routes]] = {}
+        self._prepare(live, pending, receiving)
+        self.n_point_choices: NDArray[np.int64] = np.array(
+            [self.n_choices(1 << arc) for arc in range(len(ring.arcs))], np.int64
+        )
+
+    def _prepare(
+        self, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
+    ) -> None:
+        ring = self.ring
         self._receiving = tuple(sorted(receiving.items()))
         n, f = len(ring.ids), ring.replication
         window = (1 << f) - 1
@@ -110,11 +122,6 @@ class Cover:
         # Divisible by every number up to f, for f up to 4, so that all equals get equal shares.
         self._turns = f * max(1, f - 1)
         self._starts: dict[int, tuple[tuple[int, ...], int]] = {}
-        self._routes: dict[tuple[int, int, int], Route] = {}
-        self._runs: dict[int, tuple[Submission, int, int, Routes]] = {}
-        self.n_point_choices: NDArray[np.int64] = np.array(
-            [self.n_choices(1 << arc) for arc in range(len(ring.arcs))], np.int64
-        )
 
     def recall(self, batch: Submission, start: int, stop: int) -> Routes | None:
         """Give the routes of a run of this very submission, if they were found lately.
@@ -253,3 +260,46 @@ class Cover:
         owners = ", ".join(map(str, self.ring.owners(arc)))
         low, high = self.ring.arcs[arc]
         return Refusal(f"ring range [{low}, {high}] is unavailable: {reason}; its owners are {owners}")
+
+
+class ZonedCover(Cover):
+    """Routing on a ring of several zones. They share no owners, so their minimum covers add up to one."""
+
+    def _prepare(
+        self, live: frozenset[ProcessId], pending: frozenset[ProcessId], receiving: Mapping[ProcessId, int]
+    ) -> None:
+        self._zones: list[tuple[Cover, int]] = []
+        first = 0
+        for circle in self.ring.circles:
+            received = {process: arcs >> first for process, arcs in receiving.items()}
+            self._zones.append((Cover(circle, live, pending, received), first))
+            first += len(circle.arcs)
+
+    def n_choices(self, arcs: int) -> int:
+        # Replica offsets have 32 bits.
+        return min(1 << 32, math.lcm(*(cover.n_choices(part) for cover, part in self._parts(arcs))))
+
+    def read(self, arcs: int, offset: int) -> Route:
+        return self._remembered(arcs, offset % self.n_choices(arcs), 0)
+
+    def _read(self, arcs: int, start: int, turn: int) -> Route:
+        return _united(cover.read(part, start) for cover, part in self._parts(arcs))
+
+    def _write(self, arcs: int) -> Route:
+        return _united(cover.write(part) for cover, part in self._parts(arcs))
+
+    def _parts(self, arcs: int) -> Iterator[tuple[Cover, int]]:
+        for cover, first in self._zones:
+            if part := arcs >> first & (1 << len(cover.ring.arcs)) - 1:
+                yield cover, part
+
+
+def _united(routes: Iterator[Route]) -> Route:
+    scopes: dict[ProcessId, Scope] = {}
+    for route in routes:
+        if isinstance(route, Refusal):
+            return route
+        for process, scope in route.items():
+            # A process that changes zones is an owner in one and a receiver in the other.
+            scopes[process] = scopes.get(process, ()) + scope
+    return MappingProxyType(scopes)

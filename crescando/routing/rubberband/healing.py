@@ -5,7 +5,7 @@ ring as all changes under way will leave it, so that a wound whose cure has begu
 is none, and is one again if the cure is dropped. Cures are planned for the
 present layout and behind everything under way: if anything else is ordered
 first, the order refuses them, and they are planned anew. No cure lowers the
-promised replication, and none asks anything of one that does not answer.
+promised replication, violates the placement, or involves an unresponsive process.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from collections.abc import Hashable, Iterator, Mapping
 from types import MappingProxyType
 from typing import NamedTuple
 
-from crescando.errors import SpecError
+from crescando.errors import PluginError, SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
 from crescando.routing.rubberband.changes import begun
@@ -22,6 +22,7 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Replace, Transformation
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.planner import make_plan
+from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
 
 STEPS_MAX = 2_000
@@ -55,6 +56,25 @@ def wounds(config: Rubberband) -> tuple[Wound, ...]:
     return tuple(sorted(Wound(n_left, process) for process, n_left in left.items()))
 
 
+def obstacle(config: Rubberband) -> str:
+    """Return why the placement keeps a failed process from being replaced, or an empty string."""
+    if config.placement is None:
+        return ""
+    for _, process in wounds(config):
+        try:
+            problems = [config.violation(Replace(process, by)) for by in config.standbys]
+        except PluginError as error:
+            # Clients can read the status without having the plug-in.
+            return f"cannot determine which standbys may replace {process.node}: {error}"
+        if all(problems):
+            reason = problems[0] if problems else f"there is no standby that {config.placement} allows"
+            return (
+                f"healing is waiting: {reason}; start a standby with the labels of "
+                f"{describe([process], dict(config.labels))}"
+            )
+    return ""
+
+
 class RingHealer:
     """What supers ask of the ring, to heal it."""
 
@@ -86,8 +106,8 @@ class RingHealer:
         tried : mapping
             How often each transformation was begun and dropped.
         """
-        standbys = [process for process in config.standbys if process not in avoided]
         for _, process in wounds(config):
+            standbys = [by for by in config.standbys_for(process) if by not in avoided]
             for transformation in _cures(process, standbys, may_shrink, tried):
                 change = planned(config, transformation)
                 if change is not None:
@@ -110,6 +130,8 @@ def _cures(
 
 def planned(config: Rubberband, transformation: Transformation) -> Reconfigure | None:
     """Give what begins a transformation behind all that are under way, if the order would take it."""
+    if not config.permits(transformation):
+        return None
     ring = config.target
     failed = frozenset(ring.processes) - config.storages
     waiting = frozenset(copy.receiver for change in config.changes for copy in change.copies)

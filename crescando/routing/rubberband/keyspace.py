@@ -12,58 +12,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
-import msgspec
-
 from crescando.errors import SpecError
-from crescando.routing.rubberband.ring import Ring
+from crescando.routing.moves import Contract as Contract
+from crescando.routing.moves import Copy as Copy
+from crescando.routing.moves import Expand as Expand
+from crescando.routing.moves import Rebalance as Rebalance
+from crescando.routing.moves import Replace as Replace
+from crescando.routing.moves import Transformation as Transformation
+from crescando.routing.rubberband.ring import Ring, zone_sizes
 from crescando.types import RING_MAX, KeyRange, ProcessId, Scope
-
-
-class Expand(msgspec.Struct, frozen=True, array_like=True, tag="expand"):
-    """Give a standby process a position on the ring."""
-
-    process: ProcessId
-    at: int
-
-
-class Contract(msgspec.Struct, frozen=True, array_like=True, tag="contract"):
-    """Take a process off the ring.
-
-    Attributes
-    ----------
-    process : ProcessId
-    force : bool
-        Whether fewer copies may be left of a range than are promised, or than live now; one is
-        left in any case.
-    """
-
-    process: ProcessId
-    force: bool = False
-
-
-class Replace(msgspec.Struct, frozen=True, array_like=True, tag="replace"):
-    """Give a process's position to a standby process."""
-
-    process: ProcessId
-    by: ProcessId
-
-
-class Rebalance(msgspec.Struct, frozen=True, array_like=True, tag="rebalance"):
-    """Give a process another position."""
-
-    process: ProcessId
-    at: int
-
-
-Transformation = Expand | Contract | Replace | Rebalance
-
-
-class Copy(msgspec.Struct, frozen=True, array_like=True):
-    """One instruction: the sender copies its rows of some ranges to the receiver."""
-
-    sender: ProcessId
-    receiver: ProcessId
-    scope: Scope
 
 
 def transformed(ring: Ring, transformation: Transformation) -> Ring:
@@ -101,7 +58,15 @@ def transformed(ring: Ring, transformation: Transformation) -> Ring:
             placed[process] = _free(at, ring)
     ordered = sorted(placed.items(), key=lambda item: item[1])
     ids, processes = tuple(at for _, at in ordered), tuple(process for process, _ in ordered)
-    return Ring(ids, processes, min(ring.promised, len(processes)), ring.promised)
+    sizes = zone_sizes(ids, ring.zones)
+    needed = 1 if isinstance(transformation, Contract) and transformation.force else ring.promised
+    for size, circle in zip(sizes, ring.circles, strict=True):
+        if size < min(needed, len(circle.ids)):
+            raise SpecError(
+                f"{process} cannot leave its placement zone: {size} processes would remain for "
+                f"{ring.promised} replicas; expand the zone first, or replace the process"
+            )
+    return Ring(ids, processes, min(ring.promised, *sizes), ring.promised, ring.zones)
 
 
 def _check_there(process: ProcessId, placed: dict[ProcessId, int]) -> None:
@@ -143,7 +108,7 @@ class Difference:
     pieces: tuple[KeyRange, ...] = field(init=False)
 
     def __post_init__(self) -> None:
-        starts = sorted({0, *self.before.ids, *self.after.ids})
+        starts = sorted({0, *self.before.borders, *self.after.borders})
         stops = [start - 1 for start in starts[1:]] + [RING_MAX]
         object.__setattr__(self, "pieces", tuple(map(KeyRange, starts, stops)))
 

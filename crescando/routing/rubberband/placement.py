@@ -11,12 +11,13 @@ others are more alike. Everything follows from the arguments alone.
 from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from itertools import accumulate, pairwise
+from itertools import accumulate, islice, pairwise
 from typing import NamedTuple
 
-from crescando.routing.rubberband.keyspace import Rebalance, transformed
+from crescando.errors import SpecError
+from crescando.routing.rubberband.keyspace import Expand, Rebalance, Transformation, transformed
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 
@@ -139,7 +140,12 @@ def partition(ring: Ring, index: int) -> tuple[KeyRange, ...]:
 
 
 def best_position(
-    ring: Ring, process: ProcessId, weights: Weights, *, only_beside: Collection[int] | None = None
+    ring: Ring,
+    process: ProcessId,
+    weights: Weights,
+    *,
+    only_beside: Collection[int] | None = None,
+    permits: Callable[[Transformation], bool] = lambda _: True,
 ) -> int:
     """Give the free position at which a process, new on the ring or not, lightens the heaviest one most.
 
@@ -151,22 +157,35 @@ def best_position(
     weights : Weights
     only_beside : collection of int, optional
         Indices of the partitions in which to look; all by default.
+    permits : callable, optional
+        The placement's test. If no position passes, the result is one that fails it.
     """
     weights = weights.or_widths()
     others = [at for at, each in zip(ring.ids, ring.processes, strict=True) if each != process]
     below = [weights.rows_below(at) for at in others]
-    best: tuple[int, int, int] | None = None
-    for at in sorted(set(_candidates(ring, weights, only_beside)) - set(ring.ids)):
-        place = bisect_left(others, at)
-        borne = _borne(
-            [*below[:place], weights.rows_below(at), *below[place:]], weights.n_rows, ring.replication
-        )
-        score = max(borne), sum(each * each for each in borne), at
-        if best is None or score < best:
-            best = score
-    if best is None:
+    move = Rebalance if process in ring.processes else Expand
+    free = sorted(set(_candidates(ring, weights, only_beside)) - set(ring.ids))
+    if not free:
         raise ValueError("no position of the ring is free")
-    return best[2]
+    scores = []
+    for at in free:
+        missing = 0
+        if len(ring.zones) > 1:
+            try:
+                after = transformed(ring, move(process, at))
+            except SpecError:
+                continue
+            borne = list(loads(after, weights).values())
+            # Restoring a zone's replicas takes precedence over balance.
+            missing = sum(circle.promised - circle.replication for circle in after.circles)
+        else:
+            place = bisect_left(others, at)
+            borne = _borne(
+                [*below[:place], weights.rows_below(at), *below[place:]], weights.n_rows, ring.replication
+            )
+        scores.append((missing, max(borne), sum(each * each for each in borne), at))
+    ranked = [at for *_, at in sorted(scores)] or free
+    return next((at for at in ranked if permits(move(process, at))), ranked[0])
 
 
 def _borne(below: list[int], n_rows: int, replication: int) -> list[int]:
@@ -182,6 +201,10 @@ def _candidates(ring: Ring, weights: Weights, only_beside: Collection[int] | Non
             continue
         pieces = sorted(partition(ring, index), key=lambda piece: piece.low < ring.ids[index])
         rows = [weights.rows_in(piece) for piece in pieces]
+        if len(ring.zones) > 1 and not any(rows):
+            # An empty zone can be the only one that accepts the process; split it by width.
+            yield from ((low + high) // 2 for low, high in pieces)
+            continue
         for part in range(1, CANDIDATES):
             wanted = sum(rows) * part // CANDIDATES
             place = min(bisect_left(list(accumulate(rows)), wanted), len(pieces) - 1)
@@ -208,7 +231,12 @@ class Lightening(NamedTuple):
         return 1 - self.after / self.before if self.before else 0.0
 
 
-def lightening(ring: Ring, weights: Weights, movable: Collection[ProcessId]) -> Lightening | None:
+def lightening(
+    ring: Ring,
+    weights: Weights,
+    movable: Collection[ProcessId],
+    permits: Callable[[Transformation], bool] = lambda _: True,
+) -> Lightening | None:
     """Give the move of one of the lightest processes that lightens the heaviest one most, if any can move.
 
     A process beside which another one settles gives up what it held for longest; so positions
@@ -218,12 +246,13 @@ def lightening(ring: Ring, weights: Weights, movable: Collection[ProcessId]) -> 
     borne = loads(ring, weights)
     before = max(borne.values())
     heaviest = max(sorted(borne), key=borne.__getitem__)
-    place, n = ring.processes.index(heaviest), len(ring.processes)
-    beside = [(place - r) % n for r in range(ring.replication)]
-    movers = sorted(set(movable) - {heaviest}, key=lambda process: (borne[process], process))[:MOVERS]
+    beside = {ring.primary(arc) for arc in range(len(ring.arcs)) if heaviest in ring.owners(arc)}
+    moves = (
+        Rebalance(process, best_position(ring, process, weights, only_beside=beside, permits=permits))
+        for process in sorted(set(movable) - {heaviest}, key=lambda process: (borne[process], process))
+    )
     best: Lightening | None = None
-    for process in movers:
-        change = Rebalance(process, best_position(ring, process, weights, only_beside=beside))
+    for change in islice(filter(permits, moves), MOVERS):
         after = max(loads(transformed(ring, change), weights).values())
         if best is None or after < best.after:
             best = Lightening(change, before, after)

@@ -170,11 +170,9 @@ class _Simulation:
         self.bit = {process: 1 << place for place, process in enumerate(processes)}
         self._failed = self.mask(failed & self.bit.keys())
         self._live = [bit for bit in self.bit.values() if not bit & self._failed]
-        self._f = after.replication
-        n = len(after.processes)
-        self._groups = [
-            self.mask(after.processes[(first + r) % n] for r in range(self._f)) for first in range(n)
-        ]
+        self._f = max(circle.replication for circle in after.circles)
+        groups = {after.primary(arc): after.owners(arc) for arc in range(len(after.arcs))}
+        self._groups = list(map(self.mask, groups.values()))
 
     def mask(self, processes: Iterable[ProcessId]) -> int:
         """Give a set of processes as bits."""
@@ -187,9 +185,9 @@ class _Simulation:
         """Judge a solution: to whom each sender sends, as masks by its bit."""
         counts = [0] * (self._f + 1)
         for victim in self._live:
-            fallen = self._failed | self._flood(victim, receivers_of)
+            intact = ~(self._failed | self._flood(victim, receivers_of))
             for group in self._groups:
-                counts[(fallen & group).bit_count()] += 1
+                counts[self._f - (intact & group).bit_count()] += 1
         return tuple(reversed(counts[1:]))
 
     @staticmethod

@@ -9,11 +9,15 @@ numbered in ascending order of positions and are all that routing ever
 distinguishes: sets of arcs travel through this package as bit masks, bit i for
 arc i, and sets of primary partitions likewise, bit i for the process with the
 i-th lowest identifier.
+
+A placement divides the ring into *zones*. Each zone closes into a *circle* of the
+processes whose identifiers lie in it: partitions and successors wrap at its end.
+Masks of primary partitions are defined for a single circle only.
 """
 
 from __future__ import annotations
 
-from bisect import bisect_right
+from bisect import bisect_left, bisect_right
 from collections.abc import Sequence
 from dataclasses import dataclass, field
 
@@ -21,7 +25,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.errors import SpecError
-from crescando.types import RING_MAX, KeyRange, ProcessId
+from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 
 U64 = NDArray[np.uint64]
 I64 = NDArray[np.int64]
@@ -38,10 +42,12 @@ class Ring:
     processes : tuple of ProcessId
         The process at each identifier; no process twice.
     replication : int
-        f: how many processes own each position.
+        f: how many processes own each position; the minimum over all zones.
     promised : int, optional
         How many are to own each position, as many as `replication` by default. More, only while
-        all processes there are own everything, since others were taken off the ring by force.
+        all processes of a zone own all of it, since others were taken off the ring by force.
+    zones : tuple of KeyRange, optional
+        Adjacent and ascending; the whole ring by default.
 
     Attributes
     ----------
@@ -63,21 +69,37 @@ class Ring:
     processes: tuple[ProcessId, ...]
     replication: int
     promised: int = 0
+    zones: tuple[KeyRange, ...] = (FULL_RING,)
     arcs: tuple[KeyRange, ...] = field(init=False, compare=False, repr=False)
     _starts: tuple[int, ...] = field(init=False, compare=False, repr=False)
+    _circles: tuple[Ring, ...] = field(init=False, compare=False, repr=False)
+    _owners: tuple[tuple[ProcessId, ...], ...] = field(init=False, compare=False, repr=False)
     _start_column: U64 = field(init=False, compare=False, repr=False)
 
     def __post_init__(self) -> None:
         if not self.promised:
             object.__setattr__(self, "promised", self.replication)
         self._validate()
-        starts = self.ids if self.ids[0] == 0 else (0, *self.ids)
-        stops = (*(start - 1 for start in starts[1:]), RING_MAX)
+        starts = tuple(sorted({*self.ids, *(low for low, _ in self.zones)}))
+        stops = (*(start - 1 for start in starts[1:]), self.zones[-1].high)
         column = np.array(starts, np.uint64)
         column.setflags(write=False)
         object.__setattr__(self, "arcs", tuple(map(KeyRange, starts, stops)))
         object.__setattr__(self, "_starts", starts)
         object.__setattr__(self, "_start_column", column)
+        circles = tuple(map(self._circle, self.zones)) if len(self.zones) > 1 else ()
+        object.__setattr__(self, "_circles", circles)
+        if circles:
+            owners = tuple(group for circle in circles for group in circle._owners)
+        else:
+            twice = self.processes * 2
+            owners = tuple(twice[k : k + self.replication] for k in map(self.primary, range(len(starts))))
+        object.__setattr__(self, "_owners", owners)
+
+    def _circle(self, zone: KeyRange) -> Ring:
+        inside = slice(bisect_left(self.ids, zone.low), bisect_right(self.ids, zone.high))
+        ids = self.ids[inside]
+        return Ring(ids, self.processes[inside], min(self.promised, len(ids)), self.promised, (zone,))
 
     def _validate(self) -> None:
         if self.replication < 1:
@@ -87,11 +109,6 @@ class Ring:
                 f"replication {self.replication} needs more replicas than there are storage processes "
                 f"({len(self.processes)})"
             )
-        if self.replication != min(self.promised, len(self.processes)):
-            raise SpecError(
-                f"replication {self.replication} is inconsistent with a target of {self.promised} "
-                f"replicas on {len(self.processes)} processes"
-            )
         if len(self.ids) != len(self.processes):
             raise SpecError(f"{len(self.ids)} ring ids were given for {len(self.processes)} processes")
         if len(set(self.processes)) != len(self.processes):
@@ -100,33 +117,41 @@ class Ring:
             raise SpecError("ring ids must be distinct and ascending")
         if self.ids[0] < 0 or self.ids[-1] > RING_MAX:
             raise SpecError(f"ring ids must lie in [0, {RING_MAX}]")
+        fewest = min(zone_sizes(self.ids, self.zones), default=0)
+        if self.replication != min(self.promised, fewest):
+            raise SpecError(
+                f"replication {self.replication} is inconsistent with a target of {self.promised} "
+                f"replicas on {fewest} processes"
+            )
+
+    @property
+    def circles(self) -> tuple[Ring, ...]:
+        """One ring per zone; their arcs and processes, concatenated, are those of this ring."""
+        return self._circles or (self,)
+
+    @property
+    def borders(self) -> tuple[int, ...]:
+        """The identifiers and the boundaries between zones, ascending."""
+        return self._starts[self.wraps :]
 
     @property
     def wraps(self) -> bool:
         """Whether the partition of the highest identifier is two arcs (the last and arc 0)."""
-        return self.ids[0] != 0
+        return self.ids[0] != self.zones[0].low
 
     def primary(self, arc: int) -> int:
         """Give the index of the process whose primary partition holds an arc."""
+        if self._circles:
+            return self.processes.index(self._owners[arc][0])
         return (arc - self.wraps) % len(self.ids)
 
     def owners(self, arc: int) -> tuple[ProcessId, ...]:
         """Give the f owners of an arc in successor order, the primary one first."""
-        first = self.primary(arc)
-        n = len(self.ids)
-        return tuple(self.processes[(first + r) % n] for r in range(self.replication))
+        return self._owners[arc]
 
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
         """Give the arcs a process owns, ascending; none if it has no position."""
-        if process not in self.processes:
-            return ()
-        behind = self.processes.index(process)
-        n = len(self.ids)
-        return tuple(
-            key_range
-            for arc, key_range in enumerate(self.arcs)
-            if (behind - self.primary(arc)) % n < self.replication
-        )
+        return tuple(arc for arc, owners in zip(self.arcs, self._owners, strict=True) if process in owners)
 
     def mask(self, ranges: Sequence[KeyRange]) -> int:
         """Give the arcs that some range touches, as a bit mask.
@@ -181,6 +206,11 @@ class Ring:
             ranges.append(KeyRange(self.arcs[first].low, self.arcs[first + length - 1].high))
             arcs &= -1 << first + length
         return tuple(ranges)
+
+
+def zone_sizes(ids: Sequence[int], zones: Sequence[KeyRange]) -> list[int]:
+    """Count the ascending identifiers in each zone."""
+    return [bisect_right(ids, high) - bisect_left(ids, low) for low, high in zones]
 
 
 def spread_ids(n: int) -> tuple[int, ...]:

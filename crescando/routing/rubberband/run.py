@@ -54,7 +54,7 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
         raise ValueError("only data messages can be routed in batches")
     is_point, arc = _points(cover, batch, start, stop)
     # A point message's code is its arc and either 0, to write, or 1 + the choice among the owners.
-    n_codes = cover.ring.replication + 1
+    n_codes = cover.ring.promised + 1
     code = arc * n_codes
     if _READ in kinds.tobytes():
         offset = batch.replica_offset[start:stop].astype(np.int64)

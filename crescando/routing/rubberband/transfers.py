@@ -69,7 +69,7 @@ def wanted(ring: Ring, changes: Changes, process: ProcessId) -> Scope:
 
 def borders(ring: Ring, changes: Changes) -> tuple[int, ...]:
     """Give where arcs begin on the ring, or are to begin while some change lasts; ascending."""
-    return tuple(sorted(set(ring.ids).union(*(change.cuts for change in changes))))
+    return tuple(sorted(set(ring.borders).union(*(change.cuts for change in changes))))
 
 
 def _incoming(changes: Changes, receiver: ProcessId, *, unready: bool = False) -> Scope:
