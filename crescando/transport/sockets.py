@@ -375,7 +375,7 @@ class SocketTransport(NetworkTransport):
         """Take what the peer has proven; says why that is not enough, if it is not."""
         try:
             fault = self.check_peer(link.connection.raw_socket)
-        except Exception as error:
+        except Exception as error:  # noqa: BLE001
             # The event loop would only log this and keep the connection, with its peer unchecked.
             fault = f"{type(self).__name__}.check_peer() failed: {error!r}"
         if fault or self._credentials is None:

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import random
 from collections.abc import Callable
-from typing import Any
 
-from crescando.transport.base import Channel, Endpoint, Transport
+from crescando.testing.conformance.channels import Recorder, Reply
+from crescando.transport.base import Transport
 from crescando.transport.inprocess import InProcessHub
 from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import ProcessId
@@ -53,51 +53,13 @@ def simulated() -> World:
 WORLDS: dict[str, Callable[[], World]] = {"inprocess": inprocess, "simulated": simulated}
 
 
-class Witness(Endpoint):
-    """An endpoint that writes down what it is told.
+class Witness(Recorder):
+    """A recorder attached to a world's transport."""
 
-    Parameters
-    ----------
-    world : World
-    me : ProcessId
-    reply : callable, optional
-        Called with each channel and message received.
-    """
+    def __init__(self, world: World, me: ProcessId, reply: Reply | None = None) -> None:
+        super().__init__(world.transport, me, reply)
 
-    def __init__(
-        self, world: World, me: ProcessId, reply: Callable[[Channel, Any], None] | None = None
-    ) -> None:
-        self.me = me
-        self.log: list[tuple[Any, ...]] = []
-        self.channels: list[Channel] = []
-        self._reply = reply
-        world.transport.attach(me, self)
-
-    def opened(self, channel: Channel) -> None:
-        self.log.append(("opened", channel.peer))
-        self.channels.append(channel)
-
-    def received(self, channel: Channel, message: Any) -> None:
-        self.log.append(("received", channel.peer, message))
-        if self._reply is not None:
-            self._reply(channel, message)
-
-    def closed(self, channel: Channel) -> None:
-        self.log.append(("closed", channel.peer))
-
-    def refused(self, peer: ProcessId) -> None:
-        self.log.append(("refused", peer))
-
-    @property
-    def channel(self) -> Channel:
-        """The newest session."""
-        return self.channels[-1]
-
-    def messages(self) -> list[Any]:
-        return [entry[2] for entry in self.log if entry[0] == "received"]
-
-    def told(self, what: str) -> list[ProcessId]:
-        return [entry[1] for entry in self.log if entry[0] == what]
+    told = Recorder.peers
 
 
 def pair(world: World) -> tuple[Witness, Witness]:
