@@ -8,10 +8,15 @@ from __future__ import annotations
 
 import re
 from enum import Enum
+from typing import TYPE_CHECKING, Any, Protocol
 
 import msgspec
 
-from crescando.errors import SpecError, UnknownColumnError
+from crescando.errors import PluginError, SpecError, UnknownColumnError
+from crescando.registry import Choice, Plugin, select
+
+if TYPE_CHECKING:
+    from numpy.typing import ArrayLike, NDArray
 
 COLUMNS_MAX = 4_096
 """The maximum number of columns in a table, equal to that of outputs in a statement."""
@@ -174,7 +179,69 @@ class RangePartition(msgspec.Struct, frozen=True, array_like=True, tag="range"):
     version: int = 1
 
 
-Partition = HashPartition | RangePartition
+class Partitioner(Protocol):
+    """A user-defined partition function; the factory receives the options as keyword arguments.
+
+    A position must depend on the key and the options only, in every process and thread.
+
+    The optional method ``ranges(low, high)`` returns closed ``(first, last)`` pairs that cover the positions
+    of all keys from `low` to `high` inclusive. A bound is a Python value, as in ``column.tolist()``, or None
+    if that side is open. Without the method, range predicates visit the whole ring.
+
+    The optional attribute ``examples`` lists valid keys on whose positions all clients must agree.
+    """
+
+    def positions(self, column: NDArray[Any]) -> ArrayLike:
+        """Return one integer from 0 to ``2**64 - 1`` per key, as an array or a list.
+
+        `column` is never empty and has no NULLs. Its dtype is bool, int64, float64, ``datetime64[D]``,
+        ``datetime64[us]``, or object for `str`, `bytes` and `decimal.Decimal` keys.
+        """
+
+
+class CustomPartition(msgspec.Struct, frozen=True, array_like=True, tag="plugin"):
+    """Distribute rows with a `Partitioner` plug-in. Created by `select_partition`.
+
+    ``create_table`` sets `fingerprint`, a hash of sample positions that every client must reproduce.
+    """
+
+    plugin: Plugin
+    version: int = 1
+    fingerprint: str = ""
+
+
+Partition = HashPartition | RangePartition | CustomPartition
+
+
+def hash_partition(salt: int = 0) -> HashPartition:
+    """Create the built-in partitioner ``hash``."""
+    return msgspec.convert(("hash", salt), HashPartition)
+
+
+def range_partition(low: float | str, high: float | str) -> RangePartition:
+    """Create the built-in partitioner ``range``."""
+    return msgspec.convert(("range", low, high), RangePartition)
+
+
+def select_partition(choice: Partition | Choice | None) -> Partition:
+    """Resolve a name, a factory or ``crescando.plugin(...)`` to the value that a `TableSchema` records.
+
+    Raises
+    ------
+    PluginError
+        If the partitioner is not installed, rejects its options or has no ``positions`` method.
+    """
+    if choice is None:
+        return HashPartition()
+    if isinstance(choice, Partition):
+        return choice
+    plugin = select("partitioner", choice)
+    made = plugin.call()
+    if isinstance(made, Partition):
+        return made
+    if not callable(getattr(made, "positions", None)):
+        raise PluginError(f"{plugin} has no method positions(column); add one")
+    return CustomPartition(plugin)
 
 
 class TableSchema(msgspec.Struct, frozen=True, array_like=True):
@@ -191,8 +258,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     primary_key : tuple of str
         NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
         hidden key.
-    partition : HashPartition or RangePartition
-        How partition keys map to ring positions.
+    partition : HashPartition, RangePartition or CustomPartition
+        How partition keys map to ring positions; see `select_partition`.
     id : int
         Assigned by the catalog; -1 until then.
     version : int
@@ -203,7 +270,7 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     columns: tuple[ColumnDef, ...]
     partition_key: str
     primary_key: tuple[str, ...] = ()
-    partition: HashPartition | RangePartition = HashPartition()
+    partition: Partition = HashPartition()
     id: int = -1
     version: int = 0
 
@@ -283,6 +350,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
                 f"the primary key {self.primary_key!r} must contain the partition key "
                 f"{self.partition_key!r}, so that equal keys are stored in the same partition"
             )
+        if not isinstance(self.partition, Partition):
+            raise SpecError(f"{self.partition!r} is not a partition function; wrap it in select_partition()")
         if self.partition.version != PARTITION_VERSION:
             raise SpecError(f"partition function version {self.partition.version} is not supported")
         if isinstance(self.partition, RangePartition):

@@ -36,8 +36,10 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.client.transaction import Transaction
+from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
+from crescando.registry import Choice
 from crescando.schema import Partition, TableSchema
 from crescando.types import LoadId
 
@@ -106,7 +108,7 @@ class Session:
         like: object = None,
         partition_key: str | None = None,
         primary_key: str | Sequence[str] = (),
-        partition: Partition | None = None,
+        partition: Partition | Choice | None = None,
         timeout_s: float | None = None,
     ) -> Table:
         """Create an empty table and wait until every process has it.
@@ -122,8 +124,8 @@ class Session:
             The column that determines where a row is stored. Defaults to the first primary key column.
         primary_key : str or sequence of str, optional
             The columns that identify a row. Omit it for a table without a unique key.
-        partition : HashPartition or RangePartition, optional
-            The partition function. Defaults to hash partitioning.
+        partition : HashPartition, RangePartition, str or callable, optional
+            The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
         timeout_s : float, optional
             Seconds to wait. Defaults to the session's timeout.
 
@@ -151,7 +153,7 @@ class Session:
         like: object = None,
         partition_key: str | None = None,
         primary_key: str | Sequence[str] = (),
-        partition: Partition | None = None,
+        partition: Partition | Choice | None = None,
     ) -> ControlHandle[Table]:
         """Like `create_table`, but return a handle."""
         self._desk.check_usable()
@@ -167,7 +169,7 @@ class Session:
                 "omit them, or pass a table name"
             )
         schema.validate()
-        future = self._desk.backend.create_table(schema)
+        future = self._desk.backend.create_table(with_fingerprint(schema))
         return ControlHandle(
             self._desk,
             future,

@@ -15,9 +15,17 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket
 from crescando.client.expressions.expression import Expr
-from crescando.errors import CrescandoError, SpecError
+from crescando.errors import CrescandoError, PluginError, SpecError
+from crescando.registry import Choice
+from crescando.schema import Partition, select_partition
 from crescando.spark.connections import Place
-from crescando.spark.options import CLIENT, LOAD_LEASE_S, READ_LEASE_S, read_options, write_options
+from crescando.spark.options import (
+    CLIENT,
+    LOAD_LEASE_S,
+    READ_LEASE_S,
+    read_options,
+    write_options,
+)
 from crescando.spark.reading import Piece, arrow_schema, condition, look_up, pin
 from crescando.spark.types import numbered, spark_schema
 from crescando.spark.writing import Staged, abort, begin, commit, kept_alive, stage
@@ -44,6 +52,7 @@ def load(
     create_table: bool | None = None,
     primary_key: str | Iterable[str] | None = None,
     partition_key: str | None = None,
+    partition: Partition | Choice | None = None,
     lease_s: float = LOAD_LEASE_S,
     timeout_s: float | None = None,
 ) -> LoadOutcome:
@@ -74,8 +83,8 @@ def load(
         Must equal ``table`` when ``write`` is ``overwrite``.
     create_table : bool, optional
         Create the table from the DataFrame's schema if it does not exist.
-    primary_key, partition_key
-        The keys of the new table, as for `table_schema`.
+    primary_key, partition_key, partition
+        The keys and the partitioner of the new table, as for `table_schema`.
     lease_s : float
         Staged rows are discarded after this many seconds without contact from the driver or its tasks.
     timeout_s : float, optional
@@ -101,6 +110,7 @@ def load(
             "create_table": create_table,
             "primary_key": [primary_key] if isinstance(primary_key, str) else primary_key,
             "partition_key": partition_key,
+            "partition": partition,
             "lease_s": lease_s,
             "timeout_s": timeout_s,
         },
@@ -113,7 +123,9 @@ def load(
         return commit(options, ticket, ())
     try:
         with _told_by_spark(), kept_alive(options, ticket):
-            task = partial(_staged, options.place, ticket.encode(), df.columns, options.timeout_s)
+            task = partial(
+                _staged, options.place, ticket.encode(), df.columns, options.timeout_s, partition=partition
+            )
             rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
         return commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows])
     except BaseException:
@@ -123,10 +135,16 @@ def load(
 
 
 def _staged(
-    place: Place, ticket: bytes, names: list[str], timeout_s: float | None, batches: Iterable[Any]
+    place: Place,
+    ticket: bytes,
+    names: list[str],
+    timeout_s: float | None,
+    batches: Iterable[Any],
+    partition: Partition | Choice | None = None,
 ) -> Iterator[Any]:
     import pyarrow as pa
 
+    select_partition(partition)  # Registers a factory that Spark shipped with the task.
     named = (batch.rename_columns(names) for batch in batches)
     staged = stage(place, LoadTicket.decode(ticket), named, timeout_s)
     yield pa.RecordBatch.from_arrays(
@@ -243,4 +261,5 @@ def _told_by_spark() -> Iterator[None]:
         found = _TOLD.search(str(error))
         if found is None:
             raise
-        raise CrescandoError(f"a task failed with {found['kind']}: {found['text']}") from error
+        kind = PluginError if found["kind"] == "PluginError" else CrescandoError
+        raise kind(f"a task failed with {found['kind']}: {found['text']}") from error

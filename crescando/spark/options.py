@@ -7,6 +7,7 @@ would be ignored in silence; an option of the other direction is one too.
 
 from __future__ import annotations
 
+import json
 import os
 import re
 from collections.abc import Callable, Iterable, Mapping
@@ -14,6 +15,8 @@ from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
 from crescando.errors import SpecError, nearest_name
+from crescando.registry import Choice, plugin
+from crescando.schema import Partition
 from crescando.spark.connections import Place
 from crescando.spark.environment import ENVIRONMENT, local_defaults
 from crescando.spark.files import shipped_name
@@ -86,8 +89,8 @@ class WriteOptions:
         Of a stream: where Spark keeps how far it is, which is the same at every start.
     create_table : bool
         Whether a missing table is created from the frame's schema.
-    primary_key, partition_key
-        The keys of that table.
+    primary_key, partition_key, partition
+        The keys and the partitioner of that table.
     """
 
     place: Place
@@ -102,6 +105,7 @@ class WriteOptions:
     create_table: bool = False
     primary_key: tuple[str, ...] = ()
     partition_key: str | None = None
+    partition: Partition | Choice | None = None
 
 
 def _seconds(name: str, text: object) -> float:
@@ -151,6 +155,16 @@ def _boolean(name: str, given: object) -> bool:
     return _one_of(("true", "false"))(name, str(given)) == "true"
 
 
+def _json_object(name: str, given: object) -> dict[str, Any]:
+    try:
+        found = json.loads(_text(name, given))
+    except json.JSONDecodeError:
+        found = None
+    if not isinstance(found, dict):
+        raise SpecError(f"option {name} must be a JSON object, not {given!r}")
+    return found
+
+
 _COMMON: dict[str, Callable[[str, object], Any]] = {
     "url": _text,
     "tls": _text,
@@ -170,6 +184,8 @@ _WRITE = {
     "create_table": _boolean,
     "primary_key": _names,
     "partition_key": _text,
+    "partition": lambda name, given: _text(name, given) if isinstance(given, str) else given,
+    "partition_options": _json_object,
 }
 
 
@@ -223,6 +239,12 @@ def write_options(
     has_key = "primary_key" in parsed or "partition_key" in parsed
     if has_key and "create_table" not in parsed:
         raise SpecError("options primary_key and partition_key describe a new table: set create_table=true")
+    if "partition" in parsed and "create_table" not in parsed:
+        raise SpecError("option partition describes a new table: set create_table=true")
+    if "partition_options" in parsed:
+        if "partition" not in parsed:
+            raise SpecError("option partition_options needs the option partition")
+        parsed["partition"] = plugin(parsed["partition"], **parsed.pop("partition_options"))
     if parsed.get("create_table"):
         if not has_key:
             raise SpecError("option create_table needs the option primary_key or partition_key")

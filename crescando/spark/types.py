@@ -12,7 +12,8 @@ from typing import TYPE_CHECKING, Any
 
 from crescando.client.data.inference import WIDE_SCALE
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
+from crescando.registry import Choice
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
 
 if TYPE_CHECKING:
     from pyspark.sql import DataFrame
@@ -167,7 +168,7 @@ def table_schema(
     *,
     primary_key: str | Iterable[str] = (),
     partition_key: str | None = None,
-    partition: Partition | None = None,
+    partition: Partition | Choice | None = None,
 ) -> TableSchema:
     """Derive a table schema from a Spark DataFrame, for use with ``store.create_table``.
 
@@ -181,8 +182,8 @@ def table_schema(
         The primary key columns.
     partition_key : str, optional
         Defaults to the first primary key column.
-    partition : HashPartition or RangePartition, optional
-        Defaults to hash partitioning.
+    partition : HashPartition, RangePartition, str or callable, optional
+        The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
 
     Raises
     ------
@@ -213,7 +214,7 @@ def table_schema(
         ),
         partition_key=partition_key,
         primary_key=keys,
-        partition=HashPartition() if partition is None else partition,
+        partition=select_partition(partition),
     )
     made.validate()
     return made

@@ -97,7 +97,11 @@ def _target(store: Store[Any], options: WriteOptions, frame: StructType) -> Tabl
         if not options.create_table:
             raise
     schema = table_schema(
-        options.table, frame, primary_key=options.primary_key, partition_key=options.partition_key
+        options.table,
+        frame,
+        primary_key=options.primary_key,
+        partition_key=options.partition_key,
+        partition=options.partition,
     )
     # A write that cannot start must not leave a table behind.
     check_write(frame, schema, options.write, options.columns)

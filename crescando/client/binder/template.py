@@ -29,6 +29,7 @@ from crescando.client.expressions.parameters import (
 )
 from crescando.client.futures.slices import stretches
 from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import (
     Aggregate,
     Assignment,
@@ -173,7 +174,9 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> Plan:
         returning=bind_returning(template.returning, schema),
     )
     validate_shape(shape, schema)
-    reach = Reach(schema, where)
+    # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
+    prunes = shape.kind is Kind.READ or not carries_positions(schema)
+    reach = Reach(schema, where if prunes else None)
     may_be_long = any(slot.many or slot.kind.is_textual for slot in binder.slots)
     reads_clock = any(slot.source is NOW for slot in binder.slots)
     return Plan(

@@ -17,7 +17,7 @@ from numpy.typing import NDArray
 from crescando.client.data.columns import null_column, take
 from crescando.client.data.intake import Intake, take_in
 from crescando.client.execution.inserts import ROWS_MAX
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import ring_positions, with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
 from crescando.errors import StatementError, TypeMismatchError
@@ -94,6 +94,7 @@ class Chunks:
             return
         columns = tuple(Column.join(some) for some in zip(*waiting, strict=True))
         positions = ring_positions(self.schema, columns[self._key])
+        columns = with_positions(self.schema, columns, positions)
         order = np.argsort(positions, kind="stable")
         for part in _cut(order, positions[order], np.array(sorted(borders), np.uint64)):
             yield from self._chunks_of(columns, positions, np.sort(part))

@@ -8,7 +8,7 @@ take over after a failure without missing or repeating rows.
 from __future__ import annotations
 
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from types import TracebackType
 from typing import Any, Self, TypeVar
@@ -88,9 +88,11 @@ class Pinned:
         Identifies the snapshot to `Session.read_pinned` in any session or process.
     """
 
-    def __init__(self, desk: Desk, ticket: PinTicket, arcs: Sequence[PinnedArc]) -> None:
+    def __init__(
+        self, desk: Desk, ticket: PinTicket, arcs: Sequence[PinnedArc] | Mapping[int, Sequence[PinnedArc]]
+    ) -> None:
         self._desk = desk
-        self._arcs = tuple(arcs)
+        self._arcs = arcs if isinstance(arcs, Mapping) else {each.id: tuple(arcs) for each in ticket.tables}
         self._is_closed = False
         self.ticket = ticket
 
@@ -117,7 +119,7 @@ class Pinned:
         SpecError
             If `n` is not a valid number of parts.
         """
-        return parts_of(self.ticket, self._arcs, table, n)
+        return parts_of(self.ticket, self._arcs[self.ticket.schema(table).id], table, n)
 
     def renew(self, lease_s: float | None = None, *, timeout_s: float | None = None) -> None:
         """Renew the lease for `lease_s` seconds from now; by default, for its original duration.
@@ -133,7 +135,7 @@ class Pinned:
         renew = Renew(self.ticket.pin, lease_s)
         answers = _ask_all(self._desk, self.ticket.holders, renew, timeout_s, OWNER_S)
         kept = {process for process, answer in answers.items() if isinstance(answer, Kept)}
-        if not all(kept.intersection(arc.owners) for arc in self._arcs):
+        if not all(kept.intersection(arc.owners) for arcs in self._arcs.values() for arc in arcs):
             raise SnapshotExpiredError(_reasons(answers))
 
     def close(self, *, timeout_s: float | None = None) -> None:
@@ -191,11 +193,11 @@ def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | No
     try:
         pin_id = deadline.wait(ordered)
         asked: set[ProcessId] = set()
-        holdings = _gather(desk, pin_id, asked, deadline)
+        holdings = _gather(desk, pin_id, ids, asked, deadline)
         position, arcs = _united(holdings)
         schemas = holdings[arcs[0].owners[0]].tables
         ticket = PinTicket(pin_id, position, schemas, tuple(sorted(asked)), lease_s)
-        return Pinned(desk, ticket, arcs)
+        return Pinned(desk, ticket, {table: _united(_storing(holdings, table))[1] for table in ids})
     except BaseException:
         # Whoever has it, or will have it, lets go of it, or its lease will.
         ordered.add_done_callback(lambda ordered: _release(desk, ordered))
@@ -215,7 +217,7 @@ def _release(desk: Desk, ordered: Future[PinId]) -> None:
 
 
 def _gather(
-    desk: Desk, pin_id: PinId, everybody: set[ProcessId], deadline: _Deadline
+    desk: Desk, pin_id: PinId, tables: Sequence[int], everybody: set[ProcessId], deadline: _Deadline
 ) -> dict[ProcessId, Holding]:
     """Ask everybody what they hold, until every range has a holder, and a little longer for stand-ins.
 
@@ -242,7 +244,9 @@ def _gather(
             else:
                 faults[process] = answer.text if isinstance(answer, PinFault) else str(answer)
         now_s = time.monotonic()
-        if covered_s is None and covers(_arcs_of(holdings), (FULL_RING,)):
+        if covered_s is None and all(
+            covers(_arcs_of(_storing(holdings, table)), (FULL_RING,)) for table in tables
+        ):
             covered_s = now_s
         if covered_s is not None and (not asked or now_s > covered_s + STANDINS_S):
             return holdings
@@ -256,6 +260,10 @@ def _gather(
             again = [process for process in deadline.wait(backend.holders()) if process not in holdings]
             asked = {process: backend.ask_pinned(process, Hold(pin_id)) for process in again}
             everybody.update(asked)
+
+
+def _storing(holdings: dict[ProcessId, Holding], table: int) -> dict[ProcessId, Holding]:
+    return {process: holding for process, holding in holdings.items() if table not in holding.absent}
 
 
 def _arcs_of(holdings: dict[ProcessId, Holding]) -> tuple[KeyRange, ...]:

@@ -12,7 +12,8 @@ from crescando.client.data.columns import is_nan
 from crescando.client.data.constant import normalise, scale_of, type_of
 from crescando.client.data.sources import normalise_column, sample_columns
 from crescando.errors import SpecError, TypeMismatchError
-from crescando.schema import DIGITS_MAX, ColumnDef, DataType, HashPartition, Partition, TableSchema
+from crescando.registry import Choice
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, Partition, TableSchema, select_partition
 
 _NUMPY: dict[str, DataType] = {
     "bool": DataType.BOOL,
@@ -51,7 +52,7 @@ def schema_from(
     *,
     partition_key: str | None = None,
     primary_key: str | Sequence[str] = (),
-    partition: Partition | None = None,
+    partition: Partition | Choice | None = None,
 ) -> TableSchema:
     """Infer a `TableSchema` from a DataFrame or sample rows.
 
@@ -70,8 +71,8 @@ def schema_from(
         The column that determines where a row is stored. Defaults to the first primary key column.
     primary_key : str or sequence of str, optional
         The columns that identify a row. Omit it for a table without a unique key.
-    partition : HashPartition or RangePartition, optional
-        The partition function. Defaults to hash partitioning.
+    partition : HashPartition, RangePartition, str or callable, optional
+        The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
 
     Raises
     ------
@@ -94,7 +95,7 @@ def schema_from(
         ColumnDef(column, infer_type(column, values), column not in required)
         for column, values in raw.items()
     )
-    schema = TableSchema(name, columns, partition_key, keys, partition or HashPartition())
+    schema = TableSchema(name, columns, partition_key, keys, select_partition(partition))
     schema.validate()
     return schema
 

@@ -36,7 +36,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import stretches
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Steps
-from crescando.errors import ClosedError, RefusedError, StatementError, UnknownTableError
+from crescando.errors import ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
@@ -360,7 +360,7 @@ class Flight:
             pending = Pending()
             self._desk.backend.submit(self._again(catalog), pending)
             second.set_result(pending)
-        except StatementError as error:
+        except (StatementError, PluginError) as error:
             second.set_exception(error)
         except Exception as error:  # noqa: BLE001  # Whoever waits is told, whatever it was.
             # That nobody could tell the catalog is no better news than the refusal itself.

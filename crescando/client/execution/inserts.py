@@ -18,7 +18,7 @@ from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Deal, deal, take
 from crescando.client.data.intake import Intake
 from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import ring_positions, with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.errors import TypeMismatchError, UnknownTableError
@@ -53,15 +53,16 @@ def load_requests(
         If a row alone is.
     """
     shape, positions = _bound(kind, schema, intake, returning)
-    n_rows, n_bytes = intake.n_rows, bytes_of_all(intake.columns)
+    columns = with_positions(schema, intake.columns, positions)
+    n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
     if n_rows <= ROWS_MAX and n_bytes <= bytes_max:
-        yield Request(shape, intake.columns, ranges_of_positions(positions), schema=schema)
+        yield Request(shape, columns, ranges_of_positions(positions), schema=schema)
         return
     rows_max = max(1, min(ROWS_MAX, min(PIECE_BYTES, bytes_max) * n_rows // n_bytes))
     part_of = _parts_along_ring(positions, rows_max)
     for first in range(0, int(part_of.max()) + 1, PARTS):
         dealt = Deal.some(part_of, first, PARTS)
-        taken = [deal(column, dealt) for column in intake.columns]
+        taken = [deal(column, dealt) for column in columns]
         for parameters, rows in zip(zip(*taken, strict=True), dealt.parts(), strict=True):
             yield from _fitting(schema, shape, parameters, positions[rows], bytes_max)
 
@@ -147,5 +148,7 @@ def load_again(
     for old, new in zip(definitions, renewed, strict=True):
         if old.type is not new.type:
             raise TypeMismatchError(f"column {old.name!r} changed from {old.type.value} to {new.type.value}")
+    columns = columns[: len(renewed)]  # A recreated table may have another partitioner.
     shape, positions = _bound(kind, schema, Intake(len(columns[0]), renewed, columns), returning)
+    columns = with_positions(schema, columns, positions)
     return Request(shape, columns, ranges_of_positions(positions), schema=schema)

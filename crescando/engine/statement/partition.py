@@ -25,9 +25,17 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.kernels.texts import mix
+from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError
-from crescando.schema import PARTITION_VERSION, DataType, HashPartition, RangePartition, TableSchema
+from crescando.schema import (
+    PARTITION_VERSION,
+    CustomPartition,
+    DataType,
+    HashPartition,
+    RangePartition,
+    TableSchema,
+)
 from crescando.types import RING_MAX
 
 U64 = NDArray[np.uint64]
@@ -61,6 +69,8 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
     partition = schema.partition
     if partition.version != PARTITION_VERSION:
         raise SpecError(f"unknown partition function version {partition.version}")
+    if isinstance(partition, CustomPartition):
+        return load_partitioner(partition, column.type).positions(column)
     if column.type.is_textual:
         positions = _string_positions(partition, column)
     else:
@@ -68,6 +78,26 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
     if column.valid is not None:
         positions = np.where(column.valid, positions, np.uint64(0))
     return positions
+
+
+def carries_positions(schema: TableSchema) -> bool:
+    """Whether clients compute positions, so that they must be sent and stored with the rows."""
+    return isinstance(schema.partition, CustomPartition)
+
+
+def with_positions(schema: TableSchema, columns: tuple[Column, ...], positions: U64) -> tuple[Column, ...]:
+    """Return rows as a client sends them: followed by their positions if `carries_positions`."""
+    if carries_positions(schema):
+        return (*columns, Column(DataType.INT64, positions.view(np.int64)))
+    return columns
+
+
+def row_positions(schema: TableSchema, column_ids: Sequence[int], *received: Sequence[Column]) -> U64:
+    """Return the positions of the rows of inserts or load chunks, end to end. Never runs a plug-in."""
+    if carries_positions(schema):
+        return np.concatenate([columns[-1].values for columns in received], dtype=np.int64).view(np.uint64)
+    place = column_ids.index(schema.column(schema.partition_key).id)
+    return ring_positions(schema, Column.join([columns[place] for columns in received]))
 
 
 def _number_positions(partition: HashPartition | RangePartition, kind: DataType, values: NDArray[Any]) -> U64:
@@ -79,7 +109,7 @@ def _number_positions(partition: HashPartition | RangePartition, kind: DataType,
 def placing(schema: TableSchema) -> Placing | None:
     """Give how a table's rows are placed, or None if that takes longer than looking it up."""
     key = schema.column(schema.partition_key)
-    if key.type.is_textual:
+    if key.type.is_textual or isinstance(schema.partition, CustomPartition):
         return None
     return Placing(key.id, partial(_number_positions, schema.partition, key.type))
 

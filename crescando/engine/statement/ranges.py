@@ -17,9 +17,11 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.partition import positions_of, spread_position
+from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Scalar, Term
-from crescando.schema import DataType, RangePartition, TableSchema
+from crescando.schema import CustomPartition, DataType, RangePartition, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 
 RANGES_MAX = 64
@@ -28,6 +30,7 @@ RANGES_MAX = 64
 Ranges = tuple[KeyRange, ...]
 
 _FULL: Ranges = (FULL_RING,)
+_ORDERINGS = ("<", "<=", ">", ">=")
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
@@ -147,31 +150,44 @@ def _float_constant(kind: DataType, value: Scalar | Fraction) -> float | None:
 def _touched(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> Ranges:
     if not isinstance(term, Apply):
         return _FULL
-    if term.op == "and":
-        found = _FULL
-        for argument in term.args:
-            found = intersect(found, _touched(schema, argument, parameters))
-        return found
     if term.op == "or":
-        found = ()
+        found: Ranges = ()
         for argument in term.args:
             found = unite(found, _touched(schema, argument, parameters))
             if found == _FULL:
                 break
         return found
-    if len(term.args) != 2:
-        return _FULL
+    if term.op != "and":
+        comparison = _comparison(schema, term, parameters)
+        return _FULL if comparison is None else _compared(schema, *comparison)
+    found, bounds = _FULL, []
+    for argument in term.args:
+        # A partitioner need not preserve order, so it receives both ends of an interval together.
+        comparison = _comparison(schema, argument, parameters)
+        if comparison is None:
+            found = intersect(found, _touched(schema, argument, parameters))
+        elif comparison[0] in _ORDERINGS and comparison[1] is not None:
+            bounds.append(comparison)
+        else:
+            found = intersect(found, _compared(schema, *comparison))
+    return intersect(found, key_interval(schema, bounds)) if bounds else found
+
+
+def _comparison(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> tuple[str, Any] | None:
+    """Return the operator and the constant of ``key op constant``; None for any other term."""
+    if not isinstance(term, Apply) or len(term.args) != 2:
+        return None
     left, right, op = term.args[0], term.args[1], term.op
     if isinstance(left, Parameter) and isinstance(right, ColumnRef) and op in _FLIPPED:
         left, right, op = right, left, _FLIPPED[op]
     if not (isinstance(left, ColumnRef) and isinstance(right, Parameter)):
-        return _FULL
+        return None
     if left.column != schema.column(schema.partition_key).id:
-        return _FULL
+        return None
     constant = parameters[right.index]
     if right.many:
-        return _compared(schema, op, tuple(number_of(right.type, each) for each in constant))
-    return _compared(schema, op, number_of(right.type, constant))
+        return op, tuple(number_of(right.type, each) for each in constant)
+    return op, number_of(right.type, constant)
 
 
 def _compared(schema: TableSchema, op: str, constant: Any) -> Ranges:
@@ -184,12 +200,42 @@ def _compared(schema: TableSchema, op: str, constant: Any) -> Ranges:
         return ()
     if op == "=":
         return _equal(schema, (constant,))
-    if not isinstance(schema.partition, RangePartition):
+    return key_interval(schema, [(op, constant)])
+
+
+def key_interval(schema: TableSchema, bounds: list[tuple[str, Any]]) -> Ranges:
+    """Return the ranges of the keys that satisfy all `bounds`, such as ``(">=", 3)``."""
+    partition = schema.partition
+    if isinstance(partition, RangePartition):
+        first = max((spread_position(partition, x) for op, x in bounds if op[0] == ">"), default=0)
+        last = min((spread_position(partition, x) for op, x in bounds if op[0] == "<"), default=RING_MAX)
+        return (KeyRange(first, last),) if first <= last else ()
+    if not isinstance(partition, CustomPartition):
         return _FULL
-    bound = spread_position(schema.partition, constant)
-    if op in ("<", "<="):
-        return (KeyRange(0, bound),)
-    return (KeyRange(bound, RING_MAX),)
+    kind = schema.column(schema.partition_key).type
+    closed = [(op[0], x) for op, constant in bounds if (x := _closed_bound(kind, op, constant)) is not None]
+    low = max((x for side, x in closed if side == ">"), default=None)
+    high = min((x for side, x in closed if side == "<"), default=None)
+    if low is not None and high is not None and low > high:
+        return ()
+    return unite(load_partitioner(partition, kind).ranges(low, high), ())
+
+
+def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
+    """Return an inclusive bound as a physical value of the key's type; None if the type has none."""
+    if kind.is_textual or kind is DataType.BOOL:
+        return constant
+    if not math.isfinite(constant):
+        return None
+    if kind.is_float:
+        return float(constant)
+    units = Fraction(constant) * 10**kind.scale
+    down, up = math.floor(units), math.ceil(units)
+    bound = {"<": up - 1, "<=": down, ">": down + 1, ">=": up}[op]
+    if kind is DataType.DATE or kind.is_timestamp:
+        least, most = (TIMESTAMP_MIN, TIMESTAMP_MAX) if kind.is_timestamp else (DATE_MIN, DATE_MAX)
+        return bound if least <= bound <= most else None
+    return key_constant(kind, number_of(kind, bound))
 
 
 def _equal(schema: TableSchema, constants: Iterable[Any]) -> Ranges:

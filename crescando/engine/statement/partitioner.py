@@ -1,0 +1,156 @@
+"""Call a `Partitioner` plug-in: convert its arguments and validate its results.
+
+Only clients run partitioners. They send positions along with the rows, so a faulty or missing plug-in
+cannot stop a storage process or give replicas different inputs.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import operator
+from collections.abc import Iterator
+from contextlib import contextmanager
+from decimal import Decimal
+from functools import lru_cache
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+from numpy.typing import NDArray
+
+from crescando.engine.statement.shape import Column, Scalar
+from crescando.errors import PluginError
+from crescando.registry import Plugin
+from crescando.schema import CustomPartition, DataType, TableSchema
+from crescando.types import FULL_RING, RING_MAX, KeyRange
+
+_RECHECKED = 16
+"""About this many keys of each call are computed twice, to detect nondeterminism."""
+
+# Stored fingerprints depend on these probe keys; they must never change.
+_NUMBERS = (0, 1, 2, 7, 42, 100, -1, 2_013, 19_000, 1_000_003)
+_STRINGS = ("", "a", "Z", "42", "JFK", "eu-1", "us/west:7", "2013-01-01", "a@example.org", "\u00e9t\u00e9")
+
+
+class CheckedPartitioner:
+    """A partitioner for one key type. Any failure is a `PluginError` that names it."""
+
+    def __init__(self, plugin: Plugin, kind: DataType) -> None:
+        self._plugin = plugin
+        self._kind = kind
+        self._partitioner = plugin.call()
+
+    def positions(self, column: Column) -> NDArray[np.uint64]:
+        """Return the position of each key. NULL and NaN are placed at 0, whose owners reject them."""
+        present = column.values == column.values
+        if column.valid is not None:
+            present &= column.valid
+        positions, values = np.zeros(len(column), np.uint64), column.values[present]
+        if len(values) and self._kind.is_textual:
+            codes, inverse = np.unique(values, return_inverse=True)
+            keys = self._keys(column.texts.take(codes.astype(np.int64)).to_list())
+            positions[present] = self._rechecked(keys, self._call(keys))[inverse]
+        elif len(values):
+            keys = self._keys(values)
+            positions[present] = self._rechecked(keys, self._call(keys))
+        return positions
+
+    def ranges(self, low: Scalar, high: Scalar) -> tuple[KeyRange, ...]:
+        """Return ranges, possibly overlapping, for the keys between two physical values; None is open."""
+        method = getattr(self._partitioner, "ranges", None)
+        if method is None or (low is None and high is None):
+            return (FULL_RING,)
+        bounds = tuple(None if each is None else self._keys([each]).item() for each in (low, high))
+        with self._reported(f"ranges{bounds!r:.200}"):
+            found = tuple(KeyRange(_position(first), _position(last)) for first, last in method(*bounds))
+            if any(first > last for first, last in found):
+                raise ValueError("a range ends before it begins")
+        return found
+
+    def fingerprint(self) -> str:
+        """Hash the positions of fixed probe keys and of the partitioner's ``examples``."""
+        probes: Any = _STRINGS if self._kind.is_textual else _NUMBERS
+        keys = self._keys([each.encode() for each in probes] if self._kind is DataType.BYTES else probes)
+        found: list[int] = []
+        for key in keys.reshape(-1, 1):
+            try:
+                position = self._call(key)
+            except PluginError:
+                continue  # A partitioner may accept only some keys.
+            found += self._rechecked(key, position).tolist()
+        with self._reported("examples"):
+            examples = np.sort(np.array(list(getattr(self._partitioner, "examples", ())), keys.dtype))
+        if len(examples):
+            found += self._rechecked(examples, self._call(examples)).tolist()
+        return hashlib.blake2b(np.array(found, "<u8").tobytes(), digest_size=8).hexdigest()
+
+    def _keys(self, physical: Any) -> NDArray[Any]:
+        kind = self._kind
+        if kind.is_textual:
+            return np.array(physical, object)
+        if kind.is_decimal:
+            return np.array([Decimal(f"{each}e-{kind.scale}") for each in physical], object)
+        if kind.is_float:
+            return np.asarray(physical, np.float64) + 0.0  # -0.0 is the same key as 0.0.
+        if kind is DataType.DATE or kind.is_timestamp:
+            return np.asarray(physical, np.int64).view("M8[us]" if kind.is_timestamp else "M8[D]")
+        return np.asarray(physical, np.bool_ if kind is DataType.BOOL else np.int64)
+
+    def _call(self, keys: NDArray[Any]) -> NDArray[np.uint64]:
+        with self._reported("positions()"):
+            found = self._partitioner.positions(keys.copy())
+            if type(found) is not np.ndarray or found.dtype.kind not in "iu" or (found < 0).any():
+                # NumPy would convert a list of small and large integers to floats.
+                found = [_position(each) for each in found]
+            positions = np.array(found, np.uint64)
+            if positions.shape != keys.shape:
+                raise ValueError(f"the result has shape {positions.shape}, not {keys.shape}")
+        return positions
+
+    def _rechecked(self, keys: NDArray[Any], positions: NDArray[np.uint64]) -> NDArray[np.uint64]:
+        sample = slice(None, None, -max(2, len(keys) // _RECHECKED))
+        changed = keys[sample][self._call(keys[sample]) != positions[sample]]
+        if len(changed):
+            raise PluginError(
+                f"{self._plugin} is not deterministic: key {changed.item(0)!r:.100} got two positions; "
+                "a position must depend on the key and the options only"
+            )
+        return positions
+
+    @contextmanager
+    def _reported(self, call: str) -> Iterator[None]:
+        try:
+            yield
+        except Exception as error:
+            raise PluginError(
+                f"{self._plugin} failed in {call}: {type(error).__name__}: {error!s:.300}; "
+                "correct the key or the plug-in"
+            ) from error
+
+
+def _position(value: Any) -> int:
+    if not isinstance(value, (int, np.integer)) or not 0 <= operator.index(value) <= RING_MAX:
+        raise ValueError(f"position {value!r:.50} is not an integer from 0 to 2**64 - 1")
+    return int(value)
+
+
+def with_fingerprint(schema: TableSchema) -> TableSchema:
+    """Record in a new table's schema how its partitioner behaves in this process."""
+    partition = schema.partition
+    if not isinstance(partition, CustomPartition):
+        return schema
+    partitioner = CheckedPartitioner(partition.plugin, schema.column(schema.partition_key).type)
+    return replace(schema, partition=replace(partition, fingerprint=partitioner.fingerprint()))
+
+
+@lru_cache(maxsize=256)
+def load_partitioner(partition: CustomPartition, kind: DataType) -> CheckedPartitioner:
+    """Return a table's partitioner; raises `PluginError` unless it behaves as when the table was created."""
+    partitioner = CheckedPartitioner(partition.plugin, kind)
+    if partition.fingerprint and partition.fingerprint != partitioner.fingerprint():
+        raise PluginError(
+            f"{partition.plugin} computes other positions than when the table was created: it has changed "
+            "or is not deterministic (Python's hash() differs between processes); install the original "
+            "release, or copy the rows to a new table"
+        )
+    return partitioner

@@ -1,0 +1,54 @@
+"""Sample partitioners, and a way to install them for one test."""
+
+from contextlib import contextmanager
+
+import pytest
+
+from crescando import registry
+from crescando.engine.statement.partitioner import load_partitioner
+
+
+class Stripes:
+    """Deals runs of `width` integers to eight positions in turn, so key order is not preserved."""
+
+    def __init__(self, width=10):
+        self.width = width
+
+    def positions(self, column):
+        return [(key // self.width % 8) << 61 for key in column.tolist()]
+
+    def ranges(self, low, high):
+        if low is None or high is None:
+            return [(0, 2**64 - 1)]
+        stripes = range(low // self.width, high // self.width + 1)[:8]
+        return [((each % 8) << 61,) * 2 for each in stripes]
+
+
+class Newer(Stripes):
+    version = 2
+
+
+class Edited(Stripes):
+    def positions(self, column):
+        return super().positions(column + 30)
+
+
+def distribution(folder, name, factory="Stripes"):
+    """Write the metadata of a distribution that provides one partitioner."""
+    info = folder / f"{name}-1.dist-info"
+    info.mkdir(parents=True, exist_ok=True)
+    (info / "METADATA").write_text(f"Name: {name}\nVersion: 1\n")
+    (info / "entry_points.txt").write_text(f"[crescando.partitioner]\n{name} = {__name__}:{factory}\n")
+    return folder
+
+
+@contextmanager
+def installed(folder, name, factory="Stripes"):
+    try:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.syspath_prepend(distribution(folder, name, factory))
+            registry.refresh()
+            yield
+    finally:
+        registry.refresh()
+        load_partitioner.cache_clear()
