@@ -17,17 +17,18 @@ from crescando.administration.plans import MovePlan, describe
 from crescando.administration.progress import Progress, progress_of
 from crescando.administration.queries import Questions
 from crescando.administration.requests import Action, Wish
-from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, status_of
+from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, changes_of, status_of
 from crescando.administration.worker import Worker
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.composition.backend import LoopBackend
 from crescando.composition.naming import Name
-from crescando.errors import ClosedError, CrescandoError, RefusedError
-from crescando.routing.control import MessageId
+from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
+from crescando.routing.control import Command, MessageId
 from crescando.routing.rubberband.changes import Change, Changes
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
 
 SESSION = "administration"
@@ -60,7 +61,7 @@ class Administration:
         self._chronicle = Chronicle(self._present)
         self._moves = Moves(self._session, self._questions, self._chronicle, lambda: self._denial)
         self._worker = Worker(self._moves.look, self._moves.end)
-        self._last: Rubberband | None = None
+        self._last: StoreConfig | None = None
 
     # Changing who holds what.
 
@@ -111,7 +112,12 @@ class Administration:
 
     def moves_nowait(self) -> ControlHandle[tuple[Move, ...]]:
         """Return an awaitable for the result of `moves`."""
-        return self._ask(lambda: self._moves.adopt(self._found), "the request for the changes in progress")
+
+        def moves() -> tuple[Move, ...]:
+            _, config = self._questions.config()
+            return self._moves.adopt(self._found) if isinstance(config, Rubberband) else ()
+
+        return self._ask(moves, "the request for the changes in progress")
 
     def _begin(self, wish: Wish) -> Move:
         move = Move(self._checked_desk(), wish, self._cancel, f"the {wish.action} request")
@@ -180,6 +186,29 @@ class Administration:
 
         return self._ask(plan, f"the request for the {action} plan")
 
+    def command(self, name: str, *arguments: str, timeout_s: float | None = None) -> None:
+        """Send a command to the routing plug-in, and wait until it has taken effect.
+
+        Parameters
+        ----------
+        name, *arguments : str
+            Defined by the plug-in, whose ``apply`` method receives them.
+
+        Raises
+        ------
+        RefusedError
+            If the plug-in refuses the command, or this client lacks administrative rights.
+        """
+        self.command_nowait(name, *arguments).result(timeout_s)
+
+    def command_nowait(self, name: str, *arguments: str) -> ControlHandle[None]:
+        """Return an awaitable for the result of `command`."""
+        for word in (name, *arguments):
+            if not isinstance(word, str) or word.encode(errors="ignore").decode() != word:
+                raise SpecError(f"a command and its arguments must be valid strings, not {word!r}")
+        done = self._session().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
+        return ControlHandle(self._checked_desk(), done, lambda _: None, f"the command {name!r}")
+
     # Processes that go.
 
     def remove(self, process: Name, *, timeout_s: float | None = None) -> ProcessId:
@@ -219,7 +248,7 @@ class Administration:
         stale = ""
         position = -1
         try:
-            position, self._last = self._questions.layout()
+            position, self._last = self._questions.config()
         except ClosedError:
             raise
         except CrescandoError as error:
@@ -234,7 +263,7 @@ class Administration:
             lead_router=lead,
             routers=self._known_routers(),
             is_alive={status.process: status for status in self._known()},
-            progress=self._progress(self._last.changes),
+            progress=self._progress(changes_of(self._last)),
             stale=stale,
         )
 

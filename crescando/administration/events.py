@@ -25,7 +25,7 @@ from crescando.composition.backend import LoopBackend
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, Watched
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.happenings import (
+from crescando.routing.happenings import (
     Available,
     Began,
     Dropped,

@@ -18,12 +18,13 @@ from crescando.administration.progress import Copying
 from crescando.administration.requests import Wish
 from crescando.composition.backend import LoopBackend
 from crescando.composition.naming import Name, identify
-from crescando.errors import CrescandoError, DeadlineError, RefusedError
+from crescando.errors import CrescandoError, DeadlineError, refusal_error
 from crescando.protocol.messages import RANGES_WEIGHED, Retire, Retires, Weigh, Weighs
 from crescando.protocol.migration import AskCopies, CopiesTold, CopyId, CopyProgress
 from crescando.routing.rubberband.changes import Changes
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.placement import Weight, Weights, cut, cut_at
+from crescando.routing.store import StoreConfig, unsupported
 from crescando.types import KeyRange, ProcessId
 
 ANSWER_S = 5.0
@@ -62,6 +63,13 @@ class Questions:
         self._backend = backend
 
     def layout(self, timeout_s: float = ANSWER_S) -> tuple[int, Rubberband]:
+        """Return the result of `config`; raises `PluginError` if the Config has no ring."""
+        position, config = self.config(timeout_s)
+        if not isinstance(config, Rubberband):
+            raise unsupported(config, "moves or healing")
+        return position, config
+
+    def config(self, timeout_s: float = ANSWER_S) -> tuple[int, StoreConfig]:
         """Give the present configuration, and the position it is of.
 
         Raises
@@ -69,7 +77,7 @@ class Questions:
         CrescandoError
             If nobody leads, or nobody answers in time.
         """
-        layout: tuple[int, Rubberband] = answer(self._backend().layout(), timeout_s, "the lead router")
+        layout: tuple[int, StoreConfig] = answer(self._backend().layout(), timeout_s, "the lead router")
         return layout
 
     def plan(
@@ -97,7 +105,7 @@ class Questions:
         -------
         Weighed
         """
-        pieces = cut_at((*config.ring.ids, *config.target.ids))
+        pieces = cut_at((*config.ring.borders, *config.target.borders))
         known: dict[KeyRange, Weight] = {}
         silent: set[str] = set()
         wanted = [part for piece in pieces for part in cut(piece, PARTS)]
@@ -128,7 +136,7 @@ class Questions:
             If it takes longer than `timeout_s`; it may leave yet.
         """
         deadline_s = time.monotonic() + timeout_s
-        _, config = self.layout(timeout_s)
+        _, config = self.config(timeout_s)
         process = identify(
             name, sorted(config.storages | config.supers), "among the storage processes and supers"
         )
@@ -137,8 +145,8 @@ class Questions:
             # Looked at before the configuration is: one that has left has gone away too.
             fault = told.exception() if told.done() else None
             if told.done() and fault is None and isinstance(refused := told.result(), Retires):
-                raise RefusedError(refused.refusal)
-            _, config = self.layout(max(0.0, deadline_s - time.monotonic()))
+                raise refusal_error(refused.refusal)
+            _, config = self.config(max(0.0, deadline_s - time.monotonic()))
             if not config.is_member(process):
                 return process
             if fault is not None:

@@ -5,14 +5,14 @@ from __future__ import annotations
 from crescando.client.data.answer import Answer
 from crescando.client.execution.merge import rows_answer
 from crescando.composition.backend import LoopBackend
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.types import KeyRange, ProcessId
 
 READ_REPLICA_S = 60.0
 """How long a replica may take to show all rows of a range."""
 
 
-def live_replicas(config: Rubberband, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
+def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
     """Give every live replica of every ring range of a table, in ring order.
 
     Raises
@@ -20,8 +20,9 @@ def live_replicas(config: Rubberband, table: str) -> tuple[tuple[ProcessId, KeyR
     UnknownTableError
         If there is no such table.
     """
-    config.table(table)
-    return tuple((owner, arc) for arc in config.ring.arcs for owner in config.live_owners(arc))
+    config.catalog.table(table)
+    sets = [each for each in config.replica_sets() if each.table in ("", table)]
+    return tuple((owner, each.key_range) for each in sets for owner in each.owners)
 
 
 def read_replica(

@@ -6,16 +6,18 @@ processes' states follows from the configuration.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from types import MappingProxyType
 
 from crescando.administration.plans import describe, share
 from crescando.administration.progress import Progress
-from crescando.administration.requests import standbys
 from crescando.routing.control import MessageId
+from crescando.routing.rubberband.changes import Changes
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.rubberband.healing import obstacle
 from crescando.routing.rubberband.keyspace import Transformation
+from crescando.routing.store import ReplicaSet, StoreConfig
 from crescando.types import KeyRange, ProcessId
 
 
@@ -72,12 +74,15 @@ class RangeStatus:
         The configured number of replicas.
     is_available : bool
         Whether at least one replica is responding.
+    table : str
+        The table, if the routing plug-in places tables separately; otherwise empty.
     """
 
     key_range: KeyRange
     owners: tuple[ProcessId, ...]
     replication: int
     is_available: bool
+    table: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -120,11 +125,11 @@ class ClusterStatus:
     routers, storages, supers : tuple of ProcessStatus
         The processes of each role.
     replication : int
-        The configured number of replicas of each row.
+        The configured number of replicas of each row; the lowest, if tables differ.
     ring : tuple of Place
         The ring members, by ascending position.
     ranges : tuple of RangeStatus
-        The key ranges in ascending order; they cover the whole ring.
+        The key ranges in ascending order; they cover the whole ring. Without a ring, one for each table.
     standbys : tuple of ProcessId
         Storage processes without a ring position.
     changes : tuple of ChangeStatus
@@ -135,6 +140,12 @@ class ClusterStatus:
         The message that created the current or pending layout.
     stale : str
         Why this status may be out of date; empty if it is current.
+    routing : str
+        The name of the routing plug-in.
+    obstacle : str
+        Why failed processes cannot be replaced; empty if nothing prevents it.
+    lost : tuple of ProcessId
+        Failed storage processes of a routing plug-in without a ring.
     """
 
     lead_router: ProcessId | None
@@ -150,11 +161,14 @@ class ClusterStatus:
     suspicions: Mapping[ProcessId, tuple[ProcessId, ...]] = field(default_factory=dict)
     layout: MessageId | None = None
     stale: str = ""
+    routing: str = "rubberband"
+    obstacle: str = ""
+    lost: tuple[ProcessId, ...] = ()
 
     @property
     def failed(self) -> tuple[ProcessId, ...]:
-        """Processes that were declared failed and still hold a ring position."""
-        return tuple(place.process for place in self.ring if place.state == "failed")
+        """Processes that were declared failed and have not been replaced."""
+        return self.lost + tuple(place.process for place in self.ring if place.state == "failed")
 
     @property
     def unavailable(self) -> tuple[KeyRange, ...]:
@@ -177,19 +191,56 @@ class ClusterStatus:
             if processes:
                 yield f"  {title}: {', '.join(map(_named, processes))}"
         down = {status.process: status.reason for status in self.storages if not status.is_alive}
-        yield f"  ring of {len(self.ring)}, replication {self.replication}"
+        if self.routing == "rubberband":
+            yield f"  ring of {len(self.ring)}, replication {self.replication}"
+        else:
+            yield f"  routing {self.routing}, storages: {', '.join(map(_named, self.storages))}"
+            for each in self.ranges:
+                yield f"    {extent([each])}: {', '.join(map(str, each.owners))}"
         for place in self.ring:
             reason = f" ({down[place.process]})" if down.get(place.process) else ""
             yield f"    {place.at:#018x}  {place.process}  {place.state}{reason}"
         yield f"  on standby: {', '.join(map(str, self.standbys)) or 'none'}"
-        if self.degraded:
-            yield f"  under-replicated: {share(self.degraded)}"
-        if self.unavailable:
-            yield f"  unavailable: {share(self.unavailable)}, until a replica responds"
+        if short := [each for each in self.ranges if len(each.owners) < each.replication]:
+            yield f"  under-replicated: {extent(short)}"
+        if silent := [each for each in self.ranges if not each.is_available]:
+            yield f"  unavailable: {extent(silent)}, until a replica responds"
+        if self.obstacle:
+            yield f"  {self.obstacle}"
         for accused, voters in sorted(self.suspicions.items()):
             yield f"  {accused} is suspected by {', '.join(map(str, voters))}"
         for change in self.changes:
             yield f"  {change}"
+
+
+def extent(parts: Collection[RangeStatus | ReplicaSet]) -> str:
+    """Describe data by its tables, or by its share of the ring if all tables are placed alike."""
+    names = sorted({repr(each.table) for each in parts if each.table})
+    if not names:
+        return share(tuple(each.key_range for each in parts))
+    return f"{'table' if len(names) == 1 else 'tables'} {', '.join(names)}"
+
+
+def changes_of(config: StoreConfig) -> Changes:
+    """Return the ring changes in progress."""
+    return config.changes if isinstance(config, Rubberband) else ()
+
+
+def replication_of(config: StoreConfig) -> int:
+    """Return the lowest configured number of replicas; 0 if nothing is placed yet."""
+    return min((each.replication for each in config.replica_sets()), default=0)
+
+
+def healing_obstacle(config: StoreConfig) -> str:
+    """Return why failed processes cannot be replaced, or an empty string."""
+    if not config.failed:
+        return ""
+    if isinstance(config, Rubberband):
+        return obstacle(config)
+    return (
+        f"{config.plugin} does not support healing; restart the whole cluster from its data directory, "
+        "or back it up and restore into a new one"
+    )
 
 
 def _named(status: ProcessStatus) -> str:
@@ -208,7 +259,7 @@ def by_role(
 
 
 def status_of(
-    config: Rubberband,
+    config: StoreConfig,
     *,
     position: int,
     lead_router: ProcessId | None,
@@ -221,7 +272,7 @@ def status_of(
 
     Parameters
     ----------
-    config : Rubberband
+    config : StoreConfig
     position : int
         Of the last message that was learned.
     lead_router : ProcessId or None
@@ -233,7 +284,7 @@ def status_of(
     stale : str
         Why the configuration is not the present one.
     """
-    pending, failed, ring = config.pending, config.failed, config.ring
+    pending, failed = config.pending, config.failed
 
     def of(process: ProcessId) -> ProcessStatus:
         if process in is_alive:
@@ -245,28 +296,28 @@ def status_of(
     def state(process: ProcessId) -> str:
         return "failed" if process in failed else "silent" if process in pending else "serving"
 
-    known = [*is_alive, *sorted({*config.storages, *ring.processes, *config.supers}.difference(is_alive))]
+    known = [*is_alive, *sorted({*config.storages, *failed, *config.supers}.difference(is_alive))]
     storages, supers = by_role(map(of, known))
     votes: dict[ProcessId, tuple[ProcessId, ...]] = {}
     for accused, voter in sorted(config.membership.votes):
         votes[accused] = (*votes.get(accused, ()), voter)
-    ranges = []
-    for place, arc in enumerate(ring.arcs):
-        owners = tuple(process for process in ring.owners(place) if process in config.storages)
-        is_available = any(process not in pending for process in owners)
-        ranges.append(RangeStatus(arc, owners, ring.promised, is_available))
+    ranges = [
+        RangeStatus(x.key_range, x.owners, x.replication, not pending.issuperset(x.owners), x.table)
+        for x in config.replica_sets()
+    ]
+    places, layout = [], None
+    if isinstance(config, Rubberband):
+        places, layout = list(zip(config.ring.ids, config.ring.processes, strict=True)), config.layout
     return ClusterStatus(
         lead_router=lead_router,
         position=position,
         routers=tuple(routers),
         storages=storages,
         supers=supers,
-        replication=ring.promised,
-        ring=tuple(
-            Place(at, process, state(process)) for at, process in zip(ring.ids, ring.processes, strict=True)
-        ),
+        replication=replication_of(config),
+        ring=tuple(Place(at, process, state(process)) for at, process in places),
         ranges=tuple(ranges),
-        standbys=standbys(config),
+        standbys=config.standbys,
         changes=tuple(
             ChangeStatus(
                 change.id,
@@ -275,9 +326,12 @@ def status_of(
                 len(change.ready),
                 progress.get(change.id),
             )
-            for change in config.changes
+            for change in changes_of(config)
         ),
         suspicions=MappingProxyType(votes),
-        layout=config.layout,
+        layout=layout,
         stale=stale,
+        routing=config.plugin.name,
+        obstacle=healing_obstacle(config),
+        lost=() if places else tuple(sorted(failed)),
     )

@@ -10,14 +10,16 @@ from collections.abc import Iterator, Mapping, Set
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from crescando.administration.status import changes_of, extent, healing_obstacle, replication_of
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.discovery import Heard, describe_all
 from crescando.nodes.problems import Diagnosis, Problem
 from crescando.protocol.discovery import Described, Hosts
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig, decode_config
 from crescando.transport.credentials import FileCredentials
-from crescando.types import ProcessId
+from crescando.types import FULL_RING, ProcessId
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,7 +58,7 @@ class Health:
     nodes : tuple of NodeHealth
     lead : ProcessId or None
         The router that most of those who answer believe to lead.
-    config : Rubberband or None
+    config : StoreConfig or None
         The newest configuration that a router has told.
     problems : tuple of Problem
         Cluster-wide problems, the most severe first.
@@ -67,7 +69,7 @@ class Health:
     name: str
     nodes: tuple[NodeHealth, ...]
     lead: ProcessId | None
-    config: Rubberband | None
+    config: StoreConfig | None
     problems: tuple[Problem, ...] = ()
     min_replicas: int | None = None
 
@@ -79,7 +81,7 @@ class Health:
             and not self.problems
             and self.config is not None
             and not self.config.failed
-            and self.config.ring.replication == self.config.ring.promised
+            and all(len(each.owners) >= each.replication for each in self.config.replica_sets())
         )
 
     def to_json(self) -> dict[str, Any]:
@@ -89,7 +91,7 @@ class Health:
             "cluster": self.name,
             "is_well": self.is_well,
             "problems": [asdict(problem) for problem in self.problems],
-            "replication": None if config is None else config.ring.promised,
+            "replication": None if config is None else replication_of(config),
             "min_replicas": self.min_replicas,
             "lead_router": None if self.lead is None else str(self.lead),
             "nodes": [
@@ -108,7 +110,7 @@ class Health:
                 for node in self.nodes
             ],
             "failed": [] if config is None else [str(process) for process in sorted(config.failed)],
-            "changes": 0 if config is None else len(config.changes),
+            "changes": 0 if config is None else len(changes_of(config)),
             "tables": [] if config is None else [table.name for table in config.tables],
         }
 
@@ -124,9 +126,9 @@ class Health:
         for node in self.nodes:
             host = node.host
             name = f"{node.seat.role}/{node.seat.node}" if host is None else str(host.process)
-            yield f"  {name:<22} {node.seat.address:<22} {self._state(node)}"
+            yield f"  {name:<26} {node.seat.address:<22} {self._state(node)}"
         config = self.config
-        if config is not None:
+        if isinstance(config, Rubberband):
             lost = ", ".join(str(process) for process in sorted(config.failed))
             ring = config.ring
             short = "" if ring.replication == ring.promised else f" of {ring.promised} configured"
@@ -137,6 +139,10 @@ class Health:
             yield f"  {ring.replication}{short} replicas of each row{few}"
             if config.changes:
                 yield f"  ring changes in progress: {len(config.changes)}"
+        elif config is not None:
+            yield f"  {healing_obstacle(config) or config.plugin}"
+            for each in config.replica_sets():
+                yield f"  {extent([each])}: {', '.join(map(str, each.owners))}"
 
     def _state(self, node: NodeHealth) -> str:
         host = node.host
@@ -195,12 +201,12 @@ def _health_of(seat: Seat, heard: Heard | str, *, is_retired: bool) -> NodeHealt
     return NodeHealth(seat, host, fault, told, ahead_s)
 
 
-def _spares(config: Rubberband) -> Set[ProcessId]:
+def _spares(config: StoreConfig) -> Set[ProcessId]:
     """Give the storage processes that have no place on the ring."""
-    return config.storages - set(config.ring.processes)
+    return config.storages - config.holders((FULL_RING,))
 
 
-def _newest(told: Mapping[str, Heard | str]) -> Rubberband | None:
+def _newest(told: Mapping[str, Heard | str]) -> StoreConfig | None:
     found: tuple[int, bytes] = (-1, b"")
     for heard in told.values():
         if isinstance(heard, Heard) and heard.described.config:
@@ -210,7 +216,7 @@ def _newest(told: Mapping[str, Heard | str]) -> Rubberband | None:
             )
             found = max(found, (position, described.config))
     try:
-        return Rubberband.decode(found[1]) if found[1] else None
+        return decode_config(found[1]) if found[1] else None
     except RemoteProtocolError:
         # A node of another version; `doctor` tells of it.
         return None

@@ -6,8 +6,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import TYPE_CHECKING
 
+from crescando.administration.status import changes_of, replication_of
 from crescando.protocol.discovery import Described, Hosts
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import decode_config
+from crescando.types import FULL_RING
 
 if TYPE_CHECKING:
     from prometheus_client import Metric
@@ -94,19 +96,21 @@ def _values(host: Hosts) -> dict[str, float]:
 
 
 def _cluster_values(described: Described) -> Iterator[tuple[str, str, int]]:
-    config = Rubberband.decode(described.config)
-    ring, changes, live = config.ring, config.changes, config.storages - config.pending
-    replicas = [len(live.intersection(ring.owners(arc))) for arc in range(len(ring.arcs))]
-    n_short = sum(n < ring.promised for n in replicas)
+    config = decode_config(described.config)
+    sets, changes = config.replica_sets(), changes_of(config)
+    replicas = [len(set(each.owners) - config.pending) for each in sets]
+    n_short = sum(n < each.replication for n, each in zip(replicas, sets, strict=True))
+    owners = config.holders((FULL_RING,))
     yield "routers", "Members of the router group.", len(described.routers)
     yield "supervisors", "Member supervisors.", len(config.supers)
-    yield "storages", "Storage processes on the ring.", len(ring.processes)
+    yield "storages", "Storage processes on the ring.", len(owners)
     yield "failed_storages", "Failed storage processes that are not yet replaced.", len(config.failed)
     yield "standby_storages", "Storage processes on standby.", len(config.standbys)
-    yield "clients", "Member clients.", len(config.clients)
+    yield "clients", "Member clients.", len(config.membership.clients)
     yield "tables", "Tables.", len(config.tables)
-    yield "replication_factor", "Configured replicas of each row.", ring.promised
-    yield "min_replicas", "Live replicas of the least replicated key range.", min(replicas)
+    yield "replication_factor", "Configured replicas of each row.", replication_of(config)
+    if replicas:
+        yield "min_replicas", "Live replicas of the least replicated key range.", min(replicas)
     yield "ranges", "Key ranges.", len(replicas)
     yield "under_replicated_ranges", "Key ranges with fewer live replicas than configured.", n_short
     yield "unavailable_ranges", "Key ranges without a live replica.", replicas.count(0)

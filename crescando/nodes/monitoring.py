@@ -21,7 +21,7 @@ from crescando.errors import ClosedError, CrescandoError, SpecError
 from crescando.nodes.inspection import describe_processes
 from crescando.nodes.metrics import exposition
 from crescando.protocol.discovery import Described
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.transport.addresses import PORT_MAX
 from crescando.transport.causes import words_of
@@ -142,8 +142,8 @@ def _cluster_readiness(described: Described) -> str:
     ready = {host.process for host in described.hosts if host.is_ready}
     if not described.config or 2 * len(ready.intersection(described.routers)) <= len(described.routers):
         return "no leader has a majority of the routers"
-    config = Rubberband.decode(described.config)
-    if any(ready.isdisjoint(config.live_owners(arc)) for arc in config.ring.arcs):
+    config = decode_config(described.config)
+    if any(ready.isdisjoint(each.owners) for each in config.replica_sets()):
         return "a key range has no available replica"
     return ""
 

@@ -11,11 +11,11 @@ from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
-from crescando.administration.plans import share
+from crescando.administration.status import changes_of, extent, healing_obstacle
 from crescando.nodes.clusterfile import ClusterFile
 from crescando.protocol.discovery import Described
-from crescando.routing.rubberband.config import Rubberband
-from crescando.types import KeyRange, ProcessId
+from crescando.routing.store import ReplicaSet, StoreConfig
+from crescando.types import ProcessId
 
 Kind = Literal[
     "unreachable", "data_lost", "data_unavailable", "no_router_majority", "under_replicated", "memory_short"
@@ -39,7 +39,7 @@ class Diagnosis:
     """Interprets the replies of the responding nodes, given by node name, and the newest configuration."""
 
     def __init__(
-        self, file: ClusterFile, replies: Mapping[str, Described], config: Rubberband | None
+        self, file: ClusterFile, replies: Mapping[str, Described], config: StoreConfig | None
     ) -> None:
         self._file = file
         self._replies = replies
@@ -58,9 +58,9 @@ class Diagnosis:
         """Return the number of responding replicas of the least replicated range; None if unknown."""
         return min((self._n_running(owners) for owners in self._owners().values()), default=None)
 
-    def _owners(self) -> dict[KeyRange, tuple[ProcessId, ...]]:
+    def _owners(self) -> dict[ReplicaSet, tuple[ProcessId, ...]]:
         config = self._config
-        return {} if config is None else {arc: config.live_owners(arc) for arc in config.ring.arcs}
+        return {} if config is None else {each: each.owners for each in config.replica_sets()}
 
     def _n_running(self, processes: Iterable[ProcessId]) -> int:
         return sum(process in self._running for process in processes)
@@ -81,7 +81,7 @@ class Diagnosis:
         if lost:
             yield Problem(
                 "data_lost",
-                f"DATA LOST: every replica of {share(tuple(lost))} has stopped or restarted (last held by "
+                f"DATA LOST: every replica of {extent(lost)} has stopped or restarted (last held by "
                 f"{_names(*lost.values())}), and the cluster has no data_dir",
                 _FROM_BACKUP,
             )
@@ -91,7 +91,7 @@ class Diagnosis:
                 outcome = "these rows may be lost; restore the router majority first"
             yield Problem(
                 "data_unavailable",
-                f"DATA UNAVAILABLE: no replica of {share(tuple(silent))} is responding",
+                f"DATA UNAVAILABLE: no replica of {extent(silent)} is responding",
                 f"check {_names(*silent.values())}; if every replica has exited, {outcome}",
             )
 
@@ -130,24 +130,25 @@ class Diagnosis:
         config = self._config
         if config is None:
             return
-        wanted = config.ring.promised
         counts = {arc: self._n_running(owners) for arc, owners in self._owners().items()}
-        short = {arc: n for arc, n in counts.items() if 0 < n < wanted}
+        short = {arc: n for arc, n in counts.items() if 0 < n < arc.replication}
         if not short:
             return
-        if config.changes:
+        wanted = min(short, key=short.__getitem__).replication
+        if changes_of(config):
             hint = "a ring change is in progress; follow it with: crescando moves"
+        elif obstacle := healing_obstacle(config):
+            hint = obstacle
         elif config.failed:
             first = "" if config.standbys else "start a standby and "
             hint = f"unless healing replaces it, {first}run: crescando replace {min(config.failed).node}"
-        elif absent := _names(x for x in config.ring.processes if x not in self._running):
+        elif absent := _names(x for each in counts for x in each.owners if x not in self._running):
             hint = f"check {absent}, and stop no other storage node"
         else:
             hint = "start a standby and run: crescando expand"
         yield Problem(
             "under_replicated",
-            f"UNDER-REPLICATED: {share(tuple(short))} has as few as {min(short.values())} of {wanted} "
-            "replicas",
+            f"UNDER-REPLICATED: {extent(short)} has as few as {min(short.values())} of {wanted} replicas",
             hint,
         )
 

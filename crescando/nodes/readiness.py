@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from typing import Any, cast
 
+from crescando.administration.status import healing_obstacle
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.nodes.inspection import lead_of
 from crescando.process import ProcessCore
@@ -14,6 +15,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Super
 from crescando.routing.ecast.router import Router
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
 
 ROUTERS_MIN = 3
@@ -32,9 +34,7 @@ def readiness_of(core: ProcessCore) -> str:
         return NO_LEADER
     if not core.following.is_joined:
         return "joining the cluster"
-    config = core.following.config
-    assert isinstance(config, Rubberband)
-    return member_readiness(core.me, config)
+    return member_readiness(core.me, core.following.config)
 
 
 def router_readiness(replica: Replica[Any]) -> str:
@@ -57,7 +57,7 @@ def router_readiness(replica: Replica[Any]) -> str:
     return ""
 
 
-def member_readiness(me: ProcessId, config: Rubberband) -> str:
+def member_readiness(me: ProcessId, config: StoreConfig) -> str:
     """Return why a storage process or supervisor is not ready, or an empty string."""
     peers = sorted(config.storages if me.role == "storage" else config.supers)
     newest = {process.node: process for process in peers}
@@ -68,6 +68,9 @@ def member_readiness(me: ProcessId, config: Rubberband) -> str:
             return f"waiting for the supervisors to expel {process}"
     if me.role != "storage" or not config.failed:
         return ""
+    if not isinstance(config, Rubberband):
+        is_needed = any(x.owners == (me,) and x.replication > 1 for x in config.replica_sets())
+        return healing_obstacle(config) if is_needed or me in config.standbys else ""
     ring, failed = config.ring, ", ".join(map(str, sorted(config.failed)))
     if me not in ring.processes:
         if config.failed.isdisjoint(config.target.processes) or me in config.target.processes:

@@ -6,10 +6,13 @@ import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
+from crescando.administration.status import changes_of
 from crescando.errors import DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.health import Health
 from crescando.nodes.readiness import ROUTERS_MIN
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import unsupported
 from crescando.types import ProcessId
 
 POLL_S = 0.25
@@ -30,7 +33,7 @@ def cluster_readiness(health: Health) -> str:
             return f"{node.seat.node} is not ready: {node.described.readiness}"
     if not health.is_well or health.config is None:
         return health.problems[0].message if health.problems else "the cluster is unhealthy"
-    return "a ring change is in progress" if health.config.changes else ""
+    return "a ring change is in progress" if changes_of(health.config) else ""
 
 
 def wait_for(
@@ -116,7 +119,11 @@ class RollingRestart:
             raise SpecError(f"{seat.node} is not running; start it with: crescando up --node {seat.node}")
         if process in routers and len(routers) < ROUTERS_MIN:
             problem = f"the routers would lose their majority; run at least {ROUTERS_MIN} routers"
-        elif process in config.ring.processes and config.ring.replication == 1 and not config.standbys:
+        elif not config.owned_arcs(process):
+            return
+        elif not isinstance(config, Rubberband):
+            raise unsupported(config, f"the healing needed to restart {seat.node}")
+        elif config.ring.replication == 1 and not config.standbys_for(process):
             problem = "it holds the only copy of its rows; add a standby storage node"
         else:
             return
@@ -126,7 +133,7 @@ class RollingRestart:
     def _restart(self, seat: Seat, health: Health) -> Health:
         old, config = _processes(health)[seat], health.config
         assert config is not None
-        is_on_ring = old in config.ring.processes
+        is_on_ring = bool(config.owned_arcs(old))
 
         def not_back(now: Health) -> str:
             return "it has not started again" if _processes(now).get(seat, old) == old else ""
@@ -135,7 +142,7 @@ class RollingRestart:
             is_vacant = now.config is not None and old in now.config.failed and now.config.standbys
             return not_back(now) or ("" if is_vacant else f"{old} cannot be replaced yet")
 
-        if is_on_ring and config.ring.replication == 1:
+        if is_on_ring and isinstance(config, Rubberband) and config.ring.replication == 1:
             # Unlike a handover on SIGTERM, a move that fails here leaves the node running.
             self.replace(old)
             self._wait(cluster_readiness)

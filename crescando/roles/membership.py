@@ -17,11 +17,12 @@ from __future__ import annotations
 
 from typing import Any, Generic, TypeVar
 
+import msgspec
+
 from crescando.protocol.messages import Retire, Retires
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.control import Join, Leave, encode_message
-from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 
 C = TypeVar("C", bound=Config)
@@ -30,7 +31,7 @@ LEFT = "left the cluster"
 """With this the reason begins for which a process stops that has left by its own will."""
 
 
-def configure(multicast: Multicast, me: ProcessId, body: ConfigMessage) -> int:
+def configure(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
     """Submit a configuration message of a process; gives its number."""
     number = multicast.next_number
     message = Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))
@@ -82,10 +83,10 @@ class Following(Generic[C]):
         """Say whether a process is a member, as far as is known."""
         return self._config is not None and self._config.is_member(process)
 
-    def join(self, multicast: Multicast) -> None:
+    def join(self, multicast: Multicast, labels: tuple[tuple[str, str], ...] = ()) -> None:
         """Become a member, unless this process is one from the beginning; said once."""
         if not self.is_joined:
-            configure(multicast, self.me, Join(self.me))
+            configure(multicast, self.me, Join(self.me, labels))
 
     def settle(self, event: StableEvent) -> str:
         """Learn what became of own messages; gives why this process stops, if its join was refused."""

@@ -1,9 +1,29 @@
 """Stateful routing: which processes receive each message of the log.
 
-Entry point: `base.Config` and `base.Multicast`.
-Reading order: batch, base, broadcast, ecast, rubberband.
+Entry points: `Config` and `Multicast`; for plug-ins, `BaseConfig`, `StoreConfig` and `Placement`.
+Reading order: batch, base, broadcast, control, store, tables, ecast, rubberband.
 """
 
 from crescando.routing.base import Config, Multicast, Refusal
+from crescando.routing.batch import Message
+from crescando.routing.control import Command
+from crescando.routing.placement import Placement
+from crescando.routing.store import Founding, ReplicaSet, StoreConfig, decode_config, found_config
+from crescando.routing.tables import Access, BaseConfig, TableConfig
 
-__all__ = ["Config", "Multicast", "Refusal"]
+__all__ = [
+    "Access",
+    "BaseConfig",
+    "Command",
+    "Config",
+    "Founding",
+    "Message",
+    "Multicast",
+    "Placement",
+    "Refusal",
+    "ReplicaSet",
+    "StoreConfig",
+    "TableConfig",
+    "decode_config",
+    "found_config",
+]

@@ -1,8 +1,7 @@
-"""An example routing plug-in that sends every message to every storage process.
+"""Routing that sends every write to every storage process.
 
-It has no tables or ring. Each storage process holds all data, the one with the lowest name replies, and
-any member can declare another failed. Like every Config, it is immutable, refuses messages by raising
-`Refusal`, and sorts sets before iterating over them.
+`FullReplication` is ``routing="broadcast"``. `Broadcast` is the same rule as a bare `Config`, without a
+catalog or votes, for use with the multicast layer alone.
 """
 
 from __future__ import annotations
@@ -14,15 +13,21 @@ from typing import Self
 
 import msgspec
 
-from crescando.errors import RemoteProtocolError
+from crescando.errors import PluginError
+from crescando.registry import select
 from crescando.routing.base import Refusal
 from crescando.routing.batch import Message
-from crescando.routing.control import Join, Leave, Suspect
-from crescando.routing.rubberband.messages import ConfigMessage, decode_message
+from crescando.routing.control import Join, Leave, Suspect, decode_control
+from crescando.routing.store import Founding
+from crescando.routing.tables import BaseConfig, TableConfig
 from crescando.types import FULL_RING, MessageKind, ProcessId, Scope
 
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER = msgspec.msgpack.Decoder(tuple[ProcessId, ...])
+
+
+class FullReplication(BaseConfig, frozen=True):
+    """Store every table on every founding storage node, and read from any one of them."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +41,15 @@ class Broadcast:
     """
 
     processes: frozenset[ProcessId]
+
+    @classmethod
+    def found(cls, founding: Founding) -> TableConfig:
+        """Return the first Config of `FullReplication`, which adds what a store needs."""
+        if cls is not Broadcast:
+            raise PluginError(
+                f"{founding.plugin} has no catalog; derive it from crescando.routing.BaseConfig"
+            )
+        return FullReplication.found(replace(founding, plugin=select("routing", FullReplication)))
 
     def is_member(self, process: ProcessId) -> bool:
         """Return whether `process` is a member, whose messages take effect."""
@@ -100,13 +114,10 @@ class Broadcast:
     def _after(self, message: Message) -> frozenset[ProcessId]:
         """Return the processes after a configuration message, or raise `Refusal`."""
         sender = message.sender
-        try:
-            body: ConfigMessage | None = decode_message(message.payload)
-        except RemoteProtocolError:
-            body = None
+        body = decode_control(message.payload)
         if sender not in self.processes:
             # Whoever was expelled has sent before, and must come back as a new incarnation.
-            is_new = body == Join(sender) and message.number == 1
+            is_new = isinstance(body, Join) and body.process == sender and message.number == 1
             return self.processes | {sender} if is_new else self.processes
         match body:
             case Leave(process) if process == sender:

@@ -11,6 +11,7 @@ from typing import NamedTuple
 import msgspec
 
 from crescando.routing.headroom import ReportHeadroom
+from crescando.routing.moves import Copy, Transformation
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
 
@@ -30,6 +31,7 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag="join"):
     """
 
     process: ProcessId
+    labels: tuple[tuple[str, str], ...] = ()
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
@@ -79,6 +81,23 @@ class DropColumn(msgspec.Struct, frozen=True, array_like=True, tag="drop_column"
 
     table: str
     column: str
+
+
+class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
+    """Begin a change of the keyspace: expand, contract, replace or rebalance (RB13 §6.4).
+
+    Attributes
+    ----------
+    transformation : Transformation
+    copies : tuple of Copy
+        The instruction list; see `rubberband.planner`.
+    predecessor : MessageId or None
+        The layout that it was planned for; void for any other (RB13 §6.4, footnote 4).
+    """
+
+    transformation: Transformation
+    copies: tuple[Copy, ...]
+    predecessor: MessageId | None
 
 
 class Ready(msgspec.Struct, frozen=True, array_like=True, tag="ready"):
@@ -222,6 +241,13 @@ class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):
     """Changes nothing; once it is stable, every storage process has confirmed all earlier messages."""
 
 
+class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
+    """An administrator's message to the routing plug-in, sent by ``store.cluster.command``."""
+
+    name: str
+    arguments: tuple[str, ...] = ()
+
+
 class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     """In the place of a message whose sender may not order it; refused, with the reason, by every router."""
 
@@ -251,6 +277,7 @@ ControlMessage = (
     | LoadMessage
     | Pin
     | Sync
+    | Command
     | Denied
     | ReportHeadroom
 )

@@ -16,7 +16,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.errors import LoadLostError, RefusedError
+from crescando.errors import LoadLostError, RefusedError, refusal_error
 from crescando.process import earliest
 from crescando.protocol.loads import (
     HOLDERS_MAX,
@@ -35,8 +35,7 @@ from crescando.roles.client.tracking.records import Completion, Executed, Told, 
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
-from crescando.routing.control import CommitLoad, PublishLoad, SealLoad, Winner, encode_message
-from crescando.routing.rubberband.messages import ConfigMessage
+from crescando.routing.control import CommitLoad, LoadMessage, PublishLoad, SealLoad, Winner, encode_message
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 
 AGAIN_S = 0.2
@@ -260,7 +259,7 @@ class Beside:
             if step.config is None and self._now_s < step.asked_s + SILENT_S:
                 self._layout.want()
                 return None
-            return RefusedError(refusal.reason)
+            return refusal_error(refusal.reason)
         step.config = config
         step.due_s = {owner: step.due_s.get(owner, 0.0) for owner in owners if owner not in step.done}
         return None
@@ -327,7 +326,7 @@ def _owners(config: Config, me: ProcessId, table: int, ranges: Iterable[KeyRange
     return sorted(config.destset(Message(me, 1, MessageKind.WRITE, table, tuple(ranges), 0, b"")))
 
 
-def _message(end: LoadEnd) -> ConfigMessage:
+def _message(end: LoadEnd) -> LoadMessage:
     if end.kind == "publish":
         return PublishLoad(end.load, end.table, end.job, end.epoch)
     winners = tuple(Winner(*winner) for winner in end.winners)

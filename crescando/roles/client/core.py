@@ -252,7 +252,7 @@ class Client:
                 self._completions += self._replicas.answered(message)
             case ReadRefused() | BasicRefused():
                 for read in self._direct.on_refused(peer, message, now_s):
-                    self._fail(read, RefusedError(message.reason))
+                    self._fail(read, refusal_error(message.reason))
             case Ping():
                 self._out.send.append((peer, Pong(message.sent_s)))
                 self._out.connect += self._reconnects.hear(peer, message, self._storages, self._contact)
@@ -418,7 +418,7 @@ class Client:
             return
         operation = self._find(failed.number, failed.position)
         if operation is not None and failed.kind != "read":
-            self._fail(operation, (SchemaChanged if failed.kind == "schema" else RefusedError)(failed.text))
+            self._fail(operation, (SchemaChanged if failed.kind == "schema" else refusal_error)(failed.text))
         elif operation is not None and operation.cover(failed.scope, failed.position):
             operation.failures = *operation.failures, failed
             self._finish_if_done(operation)

@@ -11,9 +11,9 @@ order in `serving`, and what moves from process to process in `copies`.
 from __future__ import annotations
 
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Mapping
 from functools import partial
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -43,7 +43,7 @@ from crescando.protocol.migration import AskCopies, CopyHead, CopyUnknown, Fetch
 from crescando.protocol.requests import Explanation
 from crescando.roles.limits import StorageLimits
 from crescando.roles.membership import Following, Retirement, configure
-from crescando.roles.storage.bulk.migration import Copies, Layout
+from crescando.roles.storage.bulk.migration import Copies
 from crescando.roles.storage.bulk.migration_worker import Areas, TableChange
 from crescando.roles.storage.bulk.pins import Pins
 from crescando.roles.storage.bulk.staging import Staging, work_of
@@ -54,41 +54,15 @@ from crescando.roles.storage.persistence import Configured, Journal, Persistence
 from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
 from crescando.roles.storage.scheduler.budget import Load, Mean
-from crescando.routing.base import Config, ExpelledEvent, Multicast, ReadsEvent, StableEvent
+from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.ecast.messages import Lease, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.loads import LoadOrder, Loads
-from crescando.routing.rubberband.messages import ConfigMessage
+from crescando.routing.loads import LoadOrder
+from crescando.routing.store import StoreConfig
+from crescando.routing.tables import TableConfig
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope
-
-
-class StorageConfig(Config, Layout, Protocol):
-    """What a storage process needs of a configuration beside its routing."""
-
-    @property
-    def tables(self) -> tuple[TableSchema, ...]:
-        """Every table, by ascending catalog id."""
-        ...
-
-    @property
-    def loads(self) -> Loads:
-        """The atomic loads under way."""
-        ...
-
-    @property
-    def storages(self) -> frozenset[ProcessId]:
-        """The member storage processes."""
-        ...
-
-    def holders(self, scope: Scope) -> frozenset[ProcessId]:
-        """Give the processes that hold anything of some ranges."""
-        ...
-
-    def load_orders(self, message: Message, after: Any) -> tuple[LoadOrder, ...]:
-        """Give what a message did to loads, given the configuration after it."""
-        ...
 
 
 class Storage:
@@ -98,12 +72,14 @@ class Storage:
     ----------
     me : ProcessId
     multicast : Multicast
-    config : StorageConfig or None
+    config : StoreConfig or None
         The configuration before the first message; None for one that joins, on standby.
-    config_type : type of StorageConfig
+    config_type : type of StoreConfig
     limits : StorageLimits
     journal : Journal, optional
         Makes the process durable. Its engine then already holds the tables of `config`.
+    labels : mapping of str to str, optional
+        The labels of its node, which it sends when it joins.
     """
 
     def __init__(
@@ -111,12 +87,14 @@ class Storage:
         me: ProcessId,
         *,
         multicast: Multicast,
-        config: StorageConfig | None,
-        config_type: type[StorageConfig],
+        config: StoreConfig | None,
+        config_type: type[StoreConfig],
         limits: StorageLimits | None = None,
         journal: Journal | None = None,
+        labels: Mapping[str, str] | Iterable[tuple[str, str]] = (),
     ) -> None:
         self.me = me
+        self._labels = tuple(sorted(dict(labels).items()))
         self.following = Following(me, config, config_type)
         self.limits = limits or StorageLimits()
         self.multicast = multicast
@@ -129,6 +107,7 @@ class Storage:
             apply=self._apply,
             fail=self.reporter.fail,
             stage=self._stage,
+            transaction_refusal=lambda tables: self.config.transaction_refusal(tables),
         )
         self.waiting = self.arrivals.waiting
         self.staging = Staging(me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse)
@@ -146,7 +125,7 @@ class Storage:
         """Whether the engine starts with the tables of the first configuration."""
         self.persistence: Persistence | None = None
         submit = partial(configure, multicast, me)
-        self._submit: Callable[[ConfigMessage], object] = submit
+        self._submit: Callable[[msgspec.Struct], object] = submit
         if journal is not None:
             self.persistence = Persistence(lambda step: self.waiting.put(step, -1, 0), submit)
             self._submit = self.persistence.submit
@@ -179,7 +158,7 @@ class Storage:
         self._out = Output()
 
     @property
-    def config(self) -> StorageConfig:
+    def config(self) -> StoreConfig:
         """The configuration after everything delivered; see `Following`."""
         return self.following.config
 
@@ -217,7 +196,7 @@ class Storage:
 
     def on_start(self, now_s: float) -> None:
         self.multicast.on_start(now_s)
-        self.following.join(self.multicast)
+        self.following.join(self.multicast, self._labels)
         self._must_measure = self.memory.is_limited
         if self.following.is_joined:
             self.copies.begin(self.config)
@@ -445,12 +424,12 @@ class Storage:
         before = {table.id: table for table in self.tables}
         message, known = self.following.take(part, index)
         at = self.following.position
+        orders = [] if known is None else self._load_orders(message, known)
         if self.persistence is not None:
-            orders = () if known is None else known.load_orders(message, self.config)
             loads = tuple(work_of(order) for order in orders if order.kind != "repeat")
             self.waiting.put(Configured(at, self.config, loads), at, 0)
         if known is not None:
-            self._follow_loads(message, known)
+            self._follow_loads(message, orders)
         else:
             self.staging.follow(self.config)
         ledgers = self.reporter.ledgers
@@ -462,12 +441,18 @@ class Storage:
         for table in sorted(before.keys() | after.keys()):
             if before.get(table) != after.get(table):
                 self.waiting.put(TableChange(before.get(table), after.get(table)), at, 0)
+            if known is not None and table not in before and isinstance(self.config, TableConfig):
+                configure(self.multicast, self.me, self.config.confirmation(table))
         self.copies.follow(self.config, at, self._now_s)
         self.pins.follow(message, self.config, at, self._now_s)
 
-    def _follow_loads(self, message: Message, before: StorageConfig) -> None:
-        """Take what a configuration message did to atomic loads."""
+    def _load_orders(self, message: Message, before: StoreConfig) -> list[LoadOrder]:
+        # A process that does not store the table would report a commit of no rows.
         orders = before.load_orders(message, self.config)
+        return [order for order in orders if before.stores(self.me, order.load.table)]
+
+    def _follow_loads(self, message: Message, orders: list[LoadOrder]) -> None:
+        """Take what a configuration message did to atomic loads."""
         if self.staging.follow_orders(
             orders, message.sender, message.number, self.following.position, self.config
         ):

@@ -61,6 +61,8 @@ class Arrivals:
         Tells a client that an operation has failed.
     stage : callable
         Takes the order of a chunk of a load, its sender, number, position and scope.
+    transaction_refusal : callable, optional
+        Returns why a transaction on the given tables cannot run, or an empty string.
 
     Attributes
     ----------
@@ -76,6 +78,7 @@ class Arrivals:
         apply: Callable[[Delivery, int], None],
         fail: Callable[[ProcessId, Failed], None],
         stage: Stage,
+        transaction_refusal: Callable[[list[int]], str] = lambda _: "",
     ) -> None:
         self.waiting: Admission[Barrier | TakePin | JournalStep] = Admission(
             limits.cycle_operations, limits.cycle_s
@@ -86,6 +89,7 @@ class Arrivals:
         self._apply = apply
         self._fail = fail
         self._stage = stage
+        self._transaction_refusal = transaction_refusal
 
     def take(self, part: Delivery) -> None:
         """Queue what was delivered in the order."""
@@ -111,8 +115,12 @@ class Arrivals:
                 self._stage(chunk, part.sender, number, at, scope)
                 continue
             operations = self._decode(part, index, shapes)
-            if not operations:
-                failed = Failed(number, at, scope, "invalid", (), MALFORMED)
+            refusal = "" if operations else MALFORMED
+            if len(operations) > 1:
+                # Routers see only the first table of a transaction.
+                refusal = self._transaction_refusal([each.shape.table for each in operations])
+            if refusal:
+                failed = Failed(number, at, scope, "invalid", (), refusal)
                 ledger.keep_failed(failed, self._records_max)
                 self._fail(part.sender, failed)
                 continue

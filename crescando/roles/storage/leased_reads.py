@@ -28,7 +28,7 @@ import math
 from collections import deque
 from collections.abc import Container, Sequence
 from dataclasses import dataclass
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 import numpy as np
@@ -39,6 +39,7 @@ from crescando.protocol.messages import BasicRefused, ReadBasic
 from crescando.roles.limits import StorageLimits
 from crescando.routing.batch import Delivery
 from crescando.routing.ecast.messages import Lease, LeaseRequest, ReadRefused
+from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, KeyRange, MessageKind, ProcessId, Scope
 
 RENEWALS = 5
@@ -114,22 +115,6 @@ NO_LEASE = "it holds no lease: no leader backed by a majority has responded rece
 """Why nothing outside the order is shown (INV-11)."""
 
 
-class Layout(Protocol):
-    """What is asked of a configuration."""
-
-    def is_member(self, process: ProcessId) -> bool:
-        """Say whether messages of `process` have effect."""
-        ...
-
-    def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the ring ranges whose rows `process` holds."""
-        ...
-
-    def encode(self) -> bytes:
-        """Give the canonical encoding."""
-        ...
-
-
 @dataclass(frozen=True, slots=True)
 class _Held:
     """Basic reads that may not run yet."""
@@ -179,7 +164,7 @@ class Serving:
         self._held = deque(each for each in self._held if each.client != client)
 
     def look(
-        self, now_s: float, *, delivered: int, config: Layout | None, is_over_budget: bool
+        self, now_s: float, *, delivered: int, config: StoreConfig | None, is_over_budget: bool
     ) -> tuple[list[Delivery], list[tuple[ProcessId, BasicRefused]]]:
         """Give the reads that run now, behind all that is delivered, and what is refused.
 
@@ -188,7 +173,7 @@ class Serving:
         now_s : float
         delivered : int
             The position that has been reached.
-        config : Layout or None
+        config : StoreConfig or None
             As of that position; None while this process has not joined.
         is_over_budget : bool
             Whether more waits for execution than may.
@@ -219,7 +204,7 @@ class Serving:
                 refusals.append((each.client, self._busy(each.ask, lack)))
         return ready, refusals
 
-    def _lack(self, held: _Held, delivered: int, config: Layout) -> tuple[str, Sequence[bool]]:
+    def _lack(self, held: _Held, delivered: int, config: StoreConfig) -> tuple[str, Sequence[bool]]:
         """Give what time may bring still, empty if nothing; and which of the scopes are owned here."""
         is_owned = [self._owns(scope, config) for scope in held.ask.reads.scopes]
         if delivered < held.floor:
@@ -235,7 +220,7 @@ class Serving:
         held: _Held,
         is_owned: Sequence[bool],
         delivered: int,
-        config: Layout,
+        config: StoreConfig,
         ready: list[Delivery],
         refusals: list[tuple[ProcessId, BasicRefused]],
     ) -> None:
@@ -252,7 +237,7 @@ class Serving:
             at = np.full(len(reads), max(delivered, 0), np.int64)
             ready.append(msgspec.structs.replace(reads, position=at))
 
-    def _owns(self, scope: Scope, config: Layout) -> bool:
+    def _owns(self, scope: Scope, config: StoreConfig) -> bool:
         """Say whether a scope is made of whole arcs that this process owns."""
         owned = config.owned_arcs(self.me)
         if owned != self._owned[0]:

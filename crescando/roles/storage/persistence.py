@@ -15,11 +15,12 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from typing import Any, Protocol
 
+import msgspec
+
 from crescando.engine.base import Engine, Results
 from crescando.engine.statement.load_steps import LoadWork
 from crescando.engine.statement.operations import Entry
 from crescando.routing.control import HaveLoad, Ready, Sync
-from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.types import NO_POSITION, Scope
 
 SYNC_ROUNDS = 2
@@ -49,7 +50,7 @@ class Trim:
 class Deferred:
     """Submit a message once everything queued before it is logged."""
 
-    message: ConfigMessage
+    message: msgspec.Struct
 
 
 JournalStep = Configured | Checkpoint | Trim | Deferred
@@ -96,7 +97,7 @@ class Persistence:
         The position up to which deliveries may be confirmed.
     """
 
-    def __init__(self, put: Callable[[JournalStep], None], submit: Callable[[ConfigMessage], int]) -> None:
+    def __init__(self, put: Callable[[JournalStep], None], submit: Callable[[msgspec.Struct], int]) -> None:
         self.logged: int = NO_POSITION
         self.status = JournalStatus()
         self._put = put
@@ -120,7 +121,7 @@ class Persistence:
             self._phase == "idle" or (self._phase == "syncing" and not trimmed)
         )
 
-    def submit(self, message: ConfigMessage) -> None:
+    def submit(self, message: msgspec.Struct) -> None:
         """Submit a message of this process as soon as what it reports is durable."""
         if isinstance(message, Ready):
             self._after_next.append(message)

@@ -17,7 +17,7 @@ from typing import Any, Generic, Protocol, TypeVar
 from crescando.errors import SpecError
 from crescando.protocol.messages import Weigh, Weighs
 from crescando.routing.base import Config
-from crescando.routing.rubberband.messages import Reconfigure
+from crescando.routing.control import Reconfigure
 from crescando.types import KeyRange, ProcessId
 
 
@@ -93,7 +93,7 @@ class Balancing(Generic[C]):
         Moves that were found worth it.
     """
 
-    def __init__(self, me: ProcessId, balancer: Balancer[C], policy: BalancingPolicy) -> None:
+    def __init__(self, me: ProcessId, balancer: Balancer[C] | None, policy: BalancingPolicy) -> None:
         self.me = me
         self.policy = policy
         self.proposed = 0
@@ -106,7 +106,7 @@ class Balancing(Generic[C]):
 
     def look(self, config: C, supers: Collection[ProcessId], now_s: float) -> list[tuple[ProcessId, Weigh]]:
         """Give the questions to be asked now; called every so often."""
-        if not self.policy.is_on or not supers or min(supers) != self.me:
+        if self._balancer is None or not self.policy.is_on or not supers or min(supers) != self.me:
             self._next_s = None
             return []
         if self._next_s is None:
@@ -127,7 +127,7 @@ class Balancing(Generic[C]):
             return None
         self._weights.update(zip(ranges, answer.weights, strict=True))
         del self._asked[peer]
-        if self._asked or self._balancer.layout(config) != self._layout:
+        if self._asked or self._balancer is None or self._balancer.layout(config) != self._layout:
             return None
         policy = self.policy
         move = self._balancer.move(config, self._weights, gain=policy.gain, rows_min=policy.rows_min)

@@ -20,20 +20,22 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Generic, TypeVar
 
 from crescando.process import Output, earliest
 from crescando.protocol.messages import Ping, Pong, Retire, Watch, Weighs
 from crescando.roles.membership import Following, Retirement, configure
 from crescando.roles.supervisor.balancing import Balancer, Balancing, BalancingPolicy
 from crescando.roles.supervisor.history import History
-from crescando.roles.supervisor.load_expiry import Configured, Orphans
+from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
-from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
+from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
 from crescando.routing.control import Suspect, Trust
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
-from crescando.routing.rubberband.happenings import Began, Happening
+from crescando.routing.happenings import Began, Happening
+from crescando.routing.history import events_of
+from crescando.routing.store import StoreConfig
 from crescando.types import ProcessId
 
 
@@ -74,11 +76,7 @@ class _Watched:
     is_full: bool = False
 
 
-class SuperConfig(Config, Configured, Protocol):
-    """What a super needs of a configuration beside its routing."""
-
-
-C = TypeVar("C", bound=SuperConfig)
+C = TypeVar("C", bound=StoreConfig)
 
 Observe = Callable[[C, Message, C], tuple[Happening, ...]]
 """Says what a message did, given the configuration before and after it."""
@@ -96,9 +94,10 @@ class Super(Generic[C]):
     config_type : type
     observe : callable
         Gives what a message did, to be told to whoever asks.
-    healer : Healer
+    healer : Healer, optional
+        Omitted, like `balancer`, for a Config that cannot move data.
     healing : HealingPolicy
-    balancer : Balancer
+    balancer : Balancer, optional
     balancing : BalancingPolicy
     timing : SuperTiming
     """
@@ -110,10 +109,10 @@ class Super(Generic[C]):
         multicast: Multicast,
         config: C | None,
         config_type: type[C],
-        observe: Observe[C],
-        healer: Healer[C],
+        observe: Observe[C] = events_of,
+        healer: Healer[C] | None = None,
         healing: HealingPolicy | None = None,
-        balancer: Balancer[C],
+        balancer: Balancer[C] | None = None,
         balancing: BalancingPolicy | None = None,
         timing: SuperTiming | None = None,
     ) -> None:

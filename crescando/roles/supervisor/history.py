@@ -14,7 +14,7 @@ from collections import deque
 from collections.abc import Iterable, Iterator
 
 from crescando.protocol.messages import Watch, Watched
-from crescando.routing.rubberband.happenings import Event, Happening
+from crescando.routing.happenings import Event, Happening
 from crescando.types import NO_POSITION, ProcessId
 
 EVENTS_MAX = 4096

@@ -8,22 +8,15 @@ one before it. The order refuses the end of a load that was renewed meanwhile, o
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Protocol
 
 from crescando.process import earliest
 from crescando.routing.control import ExpireLoad
 from crescando.routing.loads import Loads
+from crescando.routing.store import StoreConfig
 from crescando.types import LoadId, ProcessId
 
 AGAIN_S = 5.0
 """When the end of a load is ordered again, if nothing has come of it."""
-
-
-class Configured(Protocol):
-    """What is asked of a configuration."""
-
-    @property
-    def loads(self) -> Loads: ...
 
 
 class Orphans:
@@ -52,7 +45,7 @@ class Orphans:
         self._over_s: dict[tuple[LoadId, int], float] = {}
         """When the lease of each open load is over, by how often it was renewed."""
 
-    def look(self, config: Configured, supers: Sequence[ProcessId], now_s: float) -> list[ExpireLoad]:
+    def look(self, config: StoreConfig, supers: Sequence[ProcessId], now_s: float) -> list[ExpireLoad]:
         """Give what is to be ordered now."""
         loads = config.loads
         if loads is not self._loads:

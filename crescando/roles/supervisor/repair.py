@@ -19,7 +19,7 @@ from typing import Generic, Protocol, TypeVar
 from crescando.errors import SpecError
 from crescando.process import earliest
 from crescando.routing.base import Config
-from crescando.routing.rubberband.messages import Reconfigure
+from crescando.routing.control import Reconfigure
 from crescando.types import ProcessId
 
 ACTIONS = ("replace", "shrink", "wait")
@@ -108,7 +108,7 @@ class Healing(Generic[C]):
         Cures that it has submitted, and those that the order refused.
     """
 
-    def __init__(self, me: ProcessId, healer: Healer[C], policy: HealingPolicy) -> None:
+    def __init__(self, me: ProcessId, healer: Healer[C] | None, policy: HealingPolicy) -> None:
         self.me = me
         self.policy = policy
         self.wake_at_s: float | None = None
@@ -160,6 +160,8 @@ class Healing(Generic[C]):
 
     def _plan(self, config: C, avoided: frozenset[ProcessId], now_s: float) -> None:
         """Find out what would heal, unless that is known, and since when."""
+        if self._healer is None:
+            return
         is_new = config is not self._config or avoided != self._avoided
         if config is not self._config:
             wounded = self._healer.wounded(config)

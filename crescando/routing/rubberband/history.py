@@ -10,24 +10,19 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from crescando.routing.batch import Message
-from crescando.routing.control import DropChange, Leave, MessageId, Ready
-from crescando.routing.rubberband.changes import Change, Changes, target_of
-from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.happenings import (
-    Available,
+from crescando.routing.control import DropChange, MessageId, Ready
+from crescando.routing.happenings import (
     Began,
     Dropped,
     Ended,
-    Failed,
     Happening,
-    Joined,
-    Left,
     Readied,
-    TableChanged,
-    Unavailable,
 )
+from crescando.routing.history import events_of
+from crescando.routing.history import unanswered as unanswered
+from crescando.routing.rubberband.changes import Change, Changes, target_of
+from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import Reconfigure, decode_message
-from crescando.types import ProcessId, Scope
 
 AFTERWARDS = "it depends on a change that was dropped"
 """Why a change is dropped although nothing is wrong with it."""
@@ -39,38 +34,9 @@ def happenings_of(before: Rubberband, message: Message, after: Rubberband) -> tu
         return ()
     body = decode_message(message.payload)
     return (
-        *_members(before, after, leaver=message.sender if isinstance(body, Leave) else None),
-        *_availability(before, after),
+        *events_of(before, message, after),
         *_changes(before, MessageId(message.sender, message.number), body, after),
-        *_tables(before, after),
     )
-
-
-def _members(before: Rubberband, after: Rubberband, *, leaver: ProcessId | None) -> Iterator[Happening]:
-    known, left = before.storages | before.supers, after.storages | after.supers
-    for process in sorted(known - left):
-        yield Left(process) if process == leaver else Failed(process)
-    for process in sorted(left - known):
-        yield Joined(process)
-
-
-def _availability(before: Rubberband, after: Rubberband) -> Iterator[Happening]:
-    for process in sorted(before.pending - after.pending):
-        yield Available(process)
-    for process in sorted(after.pending - before.pending):
-        yield Unavailable(process, unanswered(after, process))
-
-
-def unanswered(config: Rubberband, process: ProcessId) -> Scope:
-    """Give the ranges of a pending process that nobody else answers for."""
-    able = config.storages - config.pending
-    ring = config.ring
-    mask = 0
-    for arc in range(len(ring.arcs)):
-        owners = ring.owners(arc)
-        if process in owners and able.isdisjoint(owners):
-            mask |= 1 << arc
-    return ring.merged(mask)
 
 
 def _changes(before: Rubberband, at: MessageId, body: object, after: Rubberband) -> Iterator[Happening]:
@@ -112,15 +78,3 @@ def _reason(change: Change, body: object, after: Rubberband) -> str:
     if mute:
         return f"{mute[0]} is not responding"
     return "all new owners of a range have failed"
-
-
-def _tables(before: Rubberband, after: Rubberband) -> Iterator[Happening]:
-    known = {table.id: table for table in before.tables}
-    left = {table.id: table for table in after.tables}
-    for table in sorted(known.keys() | left.keys()):
-        if table not in left:
-            yield TableChanged(known[table].name, "dropped")
-        elif table not in known:
-            yield TableChanged(left[table].name, "created")
-        elif known[table] != left[table]:
-            yield TableChanged(left[table].name, "altered")

@@ -7,30 +7,13 @@ from typing import TYPE_CHECKING
 import msgspec
 
 from crescando.errors import RemoteProtocolError
-from crescando.routing.control import ControlMessage, DropChange, MessageId, Ready
-from crescando.routing.rubberband.keyspace import Copy, Transformation
+from crescando.routing.control import ControlMessage, DropChange, Ready
+from crescando.routing.control import Reconfigure as Reconfigure
 
 if not TYPE_CHECKING:
     from crescando._moved import old_names
 
     __getattr__ = old_names(__name__)
-
-
-class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
-    """Begin a change of the keyspace: expand, contract, replace or rebalance (RB13 §6.4).
-
-    Attributes
-    ----------
-    transformation : Transformation
-    copies : tuple of Copy
-        The instruction list; see `planner`.
-    predecessor : MessageId or None
-        The layout that it was planned for; void for any other (RB13 §6.4, footnote 4).
-    """
-
-    transformation: Transformation
-    copies: tuple[Copy, ...]
-    predecessor: MessageId | None
 
 
 KeyspaceMessage = Reconfigure | Ready | DropChange

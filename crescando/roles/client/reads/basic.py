@@ -24,7 +24,7 @@ import msgspec
 import numpy as np
 
 from crescando.engine.base import Partials, Results, Rows
-from crescando.errors import ReadLostError, RefusedError
+from crescando.errors import ReadLostError, refusal_error
 from crescando.process import earliest
 from crescando.protocol.messages import BasicRefused, ReadBasic
 from crescando.roles.client.reads.config_cache import KnownLayout
@@ -406,7 +406,7 @@ class BasicReads:
         asked = self._runs.take(numbers)
         is_final = refusal is not _NOBODY and group.n_told is not None and self.layout.n_told > group.n_told
         if is_final:
-            error = RefusedError(refusal.reason)
+            error = refusal_error(refusal.reason)
             turn.ended += [Completion(token, error=error) for token, _ in asked]
             return
         self.layout.want()

@@ -10,7 +10,7 @@ lasts as long as some copy between them does.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, Protocol
+from typing import Any
 
 from crescando.process import earliest
 from crescando.protocol.migration import (
@@ -38,9 +38,10 @@ from crescando.roles.storage.bulk.migration_worker import (
     TakeImage,
 )
 from crescando.roles.storage.bulk.staging import Late
-from crescando.routing.control import DropChange, MessageId, Ready
+from crescando.routing.control import DropChange, Ready
+from crescando.routing.store import StoreConfig, Transfer
 from crescando.scopes import common
-from crescando.types import KeyRange, ProcessId, Scope
+from crescando.types import ProcessId, Scope
 
 RECONNECT_S = 0.1
 """When to ask again for a session that was lost or refused."""
@@ -50,54 +51,6 @@ ANSWER_S = 3.0
 
 CopyMessage = FetchParcels | CopyHead | Parcel | CopyUnknown
 """What two storage processes tell each other."""
-
-
-class Transfer(Protocol):
-    """A copy under way; see `routing.rubberband.transfers`."""
-
-    @property
-    def change(self) -> MessageId: ...
-
-    @property
-    def number(self) -> int: ...
-
-    @property
-    def sender(self) -> ProcessId: ...
-
-    @property
-    def receiver(self) -> ProcessId: ...
-
-    @property
-    def scope(self) -> Scope: ...
-
-    @property
-    def missing(self) -> Scope: ...
-
-    @property
-    def awaited(self) -> Scope: ...
-
-    @property
-    def is_ready(self) -> bool: ...
-
-
-class Layout(Protocol):
-    """What is asked of a configuration about who holds what."""
-
-    def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the ring ranges whose rows `process` serves."""
-        ...
-
-    def wanted(self, process: ProcessId) -> Scope:
-        """Give what a process must keep as soon as it holds it."""
-        ...
-
-    def borders(self) -> tuple[int, ...]:
-        """Give where arcs begin, now or after some change that is under way."""
-        ...
-
-    def transfers(self, process: ProcessId) -> Sequence[Transfer]:
-        """Give the copies under way that a process sends or receives, in the order of their changes."""
-        ...
 
 
 class Copies:
@@ -157,12 +110,12 @@ class Copies:
 
     # The configuration.
 
-    def begin(self, layout: Layout) -> None:
+    def begin(self, layout: StoreConfig) -> None:
         """Begin with what the process owns, all of it empty; one that joins later owns nothing."""
         self._layout = layout.owned_arcs(self.me), layout.wanted(self.me), layout.borders()
         self._put(Recut(*self._layout, is_first=True), -1)
 
-    def follow(self, layout: Layout, at: int, now_s: float) -> None:
+    def follow(self, layout: StoreConfig, at: int, now_s: float) -> None:
         """Take the configuration after a message at a position."""
         peers = self._peers()
         under_way = {CopyId(each.change, each.number): each for each in layout.transfers(self.me)}

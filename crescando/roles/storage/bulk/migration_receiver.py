@@ -205,6 +205,8 @@ class Incoming:
         return None
 
     def _obstacle(self, now_s: float, is_full: bool) -> str:
+        if self._state is not None and self._state.refusal:
+            return self._state.refusal
         if is_full and self.has_begun and self.missing:
             # Running out of memory would also lose the ranges that it already serves.
             return (

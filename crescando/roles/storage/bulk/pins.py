@@ -13,12 +13,11 @@ from __future__ import annotations
 from collections import OrderedDict
 from collections.abc import Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
 from crescando.engine.statement.shape import decode_parameters
-from crescando.errors import RemoteProtocolError
 from crescando.process import earliest
 from crescando.protocol.messages import AskPinned, PinAnswered
 from crescando.protocol.pins import (
@@ -39,10 +38,10 @@ from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.pin_worker import Fetching, PinnedImages, PinsDone, PinWork, TakePin
 from crescando.roles.storage.scheduler.decoding import KnownShape
 from crescando.routing.batch import Message
-from crescando.routing.control import Pin
-from crescando.routing.rubberband.messages import decode_message
+from crescando.routing.control import Pin, decode_control
+from crescando.routing.store import StoreConfig
 from crescando.scopes import covers, merged
-from crescando.types import KeyRange, ProcessId
+from crescando.types import ProcessId
 
 ENDED_MAX = 1024
 """Pins of which it is remembered why they are over."""
@@ -65,6 +64,8 @@ class _Pin:
     until_s : float
     lease_s : float
         How long its lease was when it was given last.
+    absent : tuple of int
+        The pinned tables that this process does not store.
     holding : Holding or None
         None until it is taken.
     waiting : list of (ProcessId, int, PinQuestion)
@@ -73,16 +74,9 @@ class _Pin:
 
     until_s: float
     lease_s: float
+    absent: tuple[int, ...]
     holding: Holding | None = None
     waiting: list[tuple[ProcessId, int, PinQuestion]] = field(default_factory=list)
-
-
-class Layout(Protocol):
-    """What is asked of a configuration."""
-
-    def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the ring ranges whose rows `process` serves."""
-        ...
 
 
 class Pins:
@@ -130,13 +124,9 @@ class Pins:
 
     # In the order.
 
-    def follow(self, message: Message, config: Layout, at: int, now_s: float) -> None:
+    def follow(self, message: Message, config: StoreConfig, at: int, now_s: float) -> None:
         """Take a configuration message at a position, with the configuration after it: it may be a pin."""
-        try:
-            body = decode_message(message.payload)
-        except RemoteProtocolError:
-            # Of a configuration that has messages of its own.
-            return
+        body = decode_control(message.payload)
         pin = PinId(message.sender, message.number)
         if not isinstance(body, Pin) or pin in self._ended:
             return
@@ -147,7 +137,8 @@ class Pins:
                 "snapshots",
             )
             return
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s)
+        absent = tuple(table for table in body.tables if not config.stores(self.me, table))
+        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent)
         owned = config.owned_arcs(self.me)
         self._put(TakePin(pin, body.tables, owned, at, self._limits.pinned_bytes), at)
 
@@ -204,6 +195,9 @@ class Pins:
             parameters = decode_parameters(known.shape, fetch.parameters)
         except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
             self._answer(peer, request, PinFault("invalid", "the read is malformed"))
+            return
+        if known.shape.table in holding.absent:
+            self._answer(peer, request, PinFault("unknown", f"{self.me} does not store that table"))
             return
         self._count(peer, 1)
         self._fetches.append(Fetching(peer, request, fetch, known.shape, parameters))
@@ -302,7 +296,7 @@ class Pins:
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        known.holding = taken
+        known.holding = msgspec.structs.replace(taken, absent=known.absent)
         waiting, known.waiting = known.waiting, []
         for peer, request, question in waiting:
             self.on_message(peer, AskPinned(request, question), now_s)

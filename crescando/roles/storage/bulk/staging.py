@@ -14,7 +14,7 @@ from __future__ import annotations
 from collections import OrderedDict, deque
 from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -49,6 +49,7 @@ from crescando.protocol.requests import LOAD_REPEAT, load_digest
 from crescando.roles.limits import StorageLimits
 from crescando.routing.control import HaveLoad
 from crescando.routing.loads import Load, LoadOrder, Loads, digest_of
+from crescando.routing.store import StoreConfig
 from crescando.scopes import common
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 
@@ -73,20 +74,6 @@ _ROWS = Shape(Kind.INSERT, -1, 0)
 STAGING = Shape(Kind.UPSERT, -1, 0)
 SHOWING = Shape(Kind.UPSERT, -1, 1)
 """What steps of loads cost is learned under these names."""
-
-
-class Layout(Protocol):
-    """What is asked of a configuration about loads, and who holds what."""
-
-    @property
-    def loads(self) -> Loads: ...
-
-    @property
-    def storages(self) -> frozenset[ProcessId]: ...
-
-    def holders(self, scope: Scope) -> frozenset[ProcessId]:
-        """Give the processes that hold anything of some ranges."""
-        ...
 
 
 Put = Callable[[LoadStep, Shape, int], None]
@@ -180,7 +167,7 @@ class Staging:
         self._put = put
         self._fail = fail
         self._loads = Loads()
-        self._layout: Layout | None = None
+        self._layout: StoreConfig | None = None
         self._kept: OrderedDict[bytes, _Kept] = OrderedDict()
         """The longest unused first."""
         self._unordered_bytes = self._ordered_bytes = 0
@@ -318,12 +305,12 @@ class Staging:
 
     # The order.
 
-    def follow(self, layout: Layout) -> None:
+    def follow(self, layout: StoreConfig) -> None:
         """Take the configuration that a process begins with."""
         self._layout, self._loads = layout, layout.loads
 
     def follow_orders(
-        self, orders: Iterable[LoadOrder], sender: ProcessId, number: int, at: int, layout: Layout
+        self, orders: Iterable[LoadOrder], sender: ProcessId, number: int, at: int, layout: StoreConfig
     ) -> bool:
         """Take what a configuration message did; says whether its sender waits for an outcome."""
         self._layout, self._loads = layout, layout.loads

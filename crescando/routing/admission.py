@@ -1,0 +1,97 @@
+"""The checks of control messages that every store Config shares: who may send what, and when."""
+
+from __future__ import annotations
+
+from collections.abc import Container
+
+from crescando.routing.base import Refusal
+from crescando.routing.batch import Message
+from crescando.routing.catalog import Catalog
+from crescando.routing.control import (
+    AddColumn,
+    CatalogMessage,
+    CreateTable,
+    Denied,
+    DropColumn,
+    DropTable,
+    LoadMessage,
+    Pin,
+    Suspect,
+    Sync,
+    Trust,
+)
+from crescando.routing.headroom import ReportHeadroom
+from crescando.routing.loads import Loads
+from crescando.routing.membership import ROLES, Membership
+from crescando.types import ProcessId
+
+LEASE_S_MAX = 86_400.0
+"""A pin lasts for a day at most, unless it is renewed."""
+
+
+def check_control(
+    sender: ProcessId,
+    body: Suspect | Trust | CatalogMessage | Pin | Sync | ReportHeadroom | Denied | LoadMessage,
+    membership: Membership,
+    catalog: Catalog,
+    loads: Loads,
+) -> None:
+    """Raise `Refusal` if a member's message must not take effect."""
+    match body:
+        case Suspect(accused) | Trust(accused):
+            _check_voter(sender, accused, membership)
+        case CreateTable() | DropTable() | AddColumn() | DropColumn():
+            if sender.role == "storage":
+                raise Refusal(f"{sender} may not change tables: only clients and supers may")
+            catalog.after(body)
+        case Pin():
+            _check_pin(sender, body, catalog)
+        case Sync():
+            if sender.role != "storage":
+                raise Refusal(f"{sender} cannot synchronize logs: it is not a storage process")
+        case ReportHeadroom():
+            if sender.role != "storage":
+                raise Refusal(f"{sender} cannot report memory: it is not a storage process")
+        case Denied(reason):
+            raise Refusal(reason)
+        case _:
+            loads.check(body, sender.role, catalog.tables)
+
+
+def _check_pin(sender: ProcessId, body: Pin, catalog: Catalog) -> None:
+    if sender.role != "client":
+        raise Refusal(f"{sender} is not a client; only clients can pin tables")
+    if not 0 < len(set(body.tables)) == len(body.tables):
+        raise Refusal("a pin must name at least one table, without duplicates")
+    if not 0 < body.lease_s <= LEASE_S_MAX:
+        raise Refusal(
+            f"a pin's lease must be more than 0 and at most {LEASE_S_MAX:.0f} s, not {body.lease_s} s"
+        )
+    for table in body.tables:
+        if catalog.by_id(table) is None:
+            raise catalog.missing(table)
+
+
+def check_join(
+    message: Message, process: ProcessId, membership: Membership, owners: Container[ProcessId]
+) -> None:
+    """Raise `Refusal` if a process must not join; `owners` includes the failed owners of key ranges."""
+    if process != message.sender:
+        raise Refusal(f"{message.sender} cannot join on behalf of {process}")
+    if process in membership:
+        raise Refusal(f"{process} is already a member")
+    if process.role not in ROLES:
+        raise Refusal(f"a process of role {process.role!r} cannot join")
+    # Whoever was expelled must not come back as the old member, of which a ring position
+    # or a number above 1 is the trace.
+    if message.number != 1 or process in owners:
+        raise Refusal(f"{process} was a member before; it must join as a new incarnation")
+
+
+def _check_voter(sender: ProcessId, accused: ProcessId, membership: Membership) -> None:
+    if sender.role != "super":
+        raise Refusal(f"{sender} is not a super; only supers vote")
+    if accused == sender:
+        raise Refusal(f"{sender} cannot vote about itself; it can leave instead")
+    if accused not in membership:
+        raise Refusal(f"{accused} is not a member")

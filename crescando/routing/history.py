@@ -1,0 +1,51 @@
+"""The membership and catalog events of a configuration message, under any `StoreConfig`."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from crescando.routing.batch import Message
+from crescando.routing.control import Leave, decode_control
+from crescando.routing.happenings import Available, Failed, Happening, Joined, Left, TableChanged, Unavailable
+from crescando.routing.store import StoreConfig
+from crescando.scopes import merged
+from crescando.types import ProcessId, Scope
+
+
+def events_of(before: StoreConfig, message: Message, after: StoreConfig) -> tuple[Happening, ...]:
+    """Return the events of a delivered message, given the Configs before and after it."""
+    leaver = message.sender if isinstance(decode_control(message.payload), Leave) else None
+    return *_members(before, after, leaver=leaver), *_availability(before, after), *_tables(before, after)
+
+
+def unanswered(config: StoreConfig, process: ProcessId) -> Scope:
+    """Return the ranges of a pending process that have no responding replica."""
+    silent = [x for x in config.replica_sets() if process in x.owners and config.pending.issuperset(x.owners)]
+    return merged(tuple(sorted({each.key_range for each in silent})))
+
+
+def _members(before: StoreConfig, after: StoreConfig, *, leaver: ProcessId | None) -> Iterator[Happening]:
+    known, left = before.storages | before.supers, after.storages | after.supers
+    for process in sorted(known - left):
+        yield Left(process) if process == leaver else Failed(process)
+    for process in sorted(left - known):
+        yield Joined(process)
+
+
+def _availability(before: StoreConfig, after: StoreConfig) -> Iterator[Happening]:
+    for process in sorted(before.pending - after.pending):
+        yield Available(process)
+    for process in sorted(after.pending - before.pending):
+        yield Unavailable(process, unanswered(after, process))
+
+
+def _tables(before: StoreConfig, after: StoreConfig) -> Iterator[Happening]:
+    known = {table.id: table for table in before.tables}
+    left = {table.id: table for table in after.tables}
+    for table in sorted(known.keys() | left.keys()):
+        if table not in left:
+            yield TableChanged(known[table].name, "dropped")
+        elif table not in known:
+            yield TableChanged(left[table].name, "created")
+        elif known[table] != left[table]:
+            yield TableChanged(left[table].name, "altered")

@@ -1,0 +1,608 @@
+"""Routing of whole tables: `BaseConfig`, which plug-ins subclass, and the `TableConfig` that runs it.
+
+Invariants:
+
+- A table's holders are fixed at its creation and name incarnations, so an empty process never serves it.
+- A write reaches every live holder or none, whatever the plug-in returns.
+- Plug-in code runs only for configuration messages. Its results become part of the encoding, whose digest
+  the routers compare, and data messages are routed by lookup.
+"""
+
+from __future__ import annotations
+
+import hashlib
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
+from functools import cached_property
+from typing import Any, Literal, NamedTuple, Self, TypeVar
+
+import msgspec
+import numpy as np
+
+from crescando.errors import PluginError, RemoteProtocolError
+from crescando.registry import Plugin
+from crescando.routing.admission import check_control, check_join
+from crescando.routing.base import Refusal, Route, Routes
+from crescando.routing.batch import Message, Submission
+from crescando.routing.catalog import EMPTY_CATALOG, Catalog
+from crescando.routing.control import (
+    AddColumn,
+    BeginLoad,
+    Command,
+    CommitLoad,
+    ControlMessage,
+    CreateTable,
+    Denied,
+    DropChange,
+    DropColumn,
+    DropTable,
+    Join,
+    Leave,
+    Pin,
+    PublishLoad,
+    Ready,
+    SealLoad,
+    Suspect,
+    Sync,
+    Trust,
+    decode_control,
+)
+from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
+from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
+from crescando.routing.membership import Membership
+from crescando.routing.store import Founding, ReplicaSet, Transfer, unsupported
+from crescando.schema import TableSchema
+from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId, Scope
+
+T = TypeVar("T")
+
+REPEATS = 32
+"""Evaluations of each plug-in call; a fair coin passes as deterministic once in two billion calls."""
+
+AccessKind = Literal["create", "write", "read"]
+
+
+class Access(NamedTuple):
+    """A class of messages to be routed by `BaseConfig.destset`.
+
+    Attributes
+    ----------
+    kind : str
+        ``create``, ``write`` or ``read``.
+    table : str
+        The table's name.
+    nodes : tuple of str
+        The candidates, sorted: the live founding storage nodes for ``create``, else the live holders.
+    labels : mapping
+        The labels of each candidate, by node name.
+    """
+
+    kind: AccessKind
+    table: str
+    nodes: tuple[str, ...]
+    labels: Mapping[str, Mapping[str, str]]
+
+
+class BaseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The base class of routing plug-ins that store each table whole on the nodes of their choice.
+
+    Annotated fields are the plug-in's options and its replicated state. Methods may depend only on the
+    fields and their arguments. Membership, the catalog, loads, pins and encoding are handled for them.
+    """
+
+    def destset(self, access: Access) -> Iterable[str]:
+        """Return some of ``access.nodes``, or raise `Refusal`. The default returns all.
+
+        For ``create``, they become the table's holders. For ``write``, all must be returned. For ``read``,
+        the load is spread over those returned.
+        """
+        return access.nodes
+
+    def apply(self, command: Command) -> Self:
+        """Return the state after an administrator's command, or raise `Refusal`."""
+        raise Refusal("commands are not supported")
+
+    def suspects(self, command: Command) -> Iterable[str]:
+        """Return the storage nodes that a command declares failed. The default returns none."""
+        return ()
+
+    def validate(self, nodes: tuple[str, ...]) -> None:
+        """Raise `ValueError` if the options do not suit a new cluster with these storage nodes."""
+
+    @classmethod
+    def found(cls, founding: Founding, /, **options: Any) -> TableConfig:
+        """Return the first Config of a cluster."""
+        rules, storages = msgspec.convert(options, cls), tuple(sorted(founding.storages))
+        rules.validate(_nodes(storages))
+        labels = {node: dict(founding.labels.get(node, {})) for node in _nodes(storages)}
+        membership = Membership(storages=frozenset(storages), supers=frozenset(founding.supers))
+        state = _State(founding.plugin, _saved(rules, cls), storages, labels, membership)
+        config = TableConfig(cls, state)
+        if founding.placement is not None:
+            raise unsupported(config, f"the {founding.placement}")
+        return config
+
+    @classmethod
+    def decode(cls, data: bytes) -> TableConfig:
+        """Reconstruct a Config from its encoding."""
+        return TableConfig(cls, _decode_state(data))
+
+
+class ConfirmHolders(msgspec.Struct, frozen=True, array_like=True, tag="confirm_holders"):
+    """The holders that a storage process computed for a new table.
+
+    Comparing them exposes plug-ins that depend on the process, as with ``hash()``; repetition cannot.
+    """
+
+    table: int
+    holders: tuple[ProcessId, ...]
+
+
+class _Table(msgspec.Struct, frozen=True, array_like=True):
+    """A table's holders, failed or not, and the destinations or refusal of each kind of access."""
+
+    holders: tuple[ProcessId, ...]
+    fault: str = ""
+    read: tuple[ProcessId, ...] | str = ()
+    write: tuple[ProcessId, ...] | str = ()
+
+
+class _State(msgspec.Struct, frozen=True, array_like=True):
+    plugin: Plugin
+    rules: str
+    founders: tuple[ProcessId, ...]
+    labels: dict[str, dict[str, str]]
+    membership: Membership
+    catalog: Catalog = EMPTY_CATALOG
+    tables: dict[int, _Table] = {}
+    loads: Loads = NO_LOADS
+    headroom: Headroom = NO_SHORTAGE
+    retired: frozenset[str] = frozenset()
+
+
+class _Saved(msgspec.Struct):
+    """The stored form, which names nodes because incarnations do not survive a restart."""
+
+    state: msgspec.Raw
+    holders: dict[int, tuple[str, ...]]
+    faults: dict[int, str]
+
+
+class _Fault(Refusal):
+    """A refusal caused by a defect of the plug-in."""
+
+
+_Body = ControlMessage | ConfirmHolders
+_BODIES: msgspec.msgpack.Decoder[_Body] = msgspec.msgpack.Decoder(_Body)
+
+
+@dataclass(frozen=True)
+class TableConfig:
+    """The `StoreConfig` of a `BaseConfig` subclass; see the protocol for its methods."""
+
+    rules_type: type[BaseConfig]
+    _state: _State
+
+    @property
+    def rules(self) -> BaseConfig:
+        """A new copy of the plug-in's state, so that a plug-in that mutates it changes nothing."""
+        return msgspec.json.decode(self._state.rules, type=self.rules_type)
+
+    @property
+    def plugin(self) -> Plugin:
+        return self._state.plugin
+
+    @property
+    def membership(self) -> Membership:
+        return self._state.membership
+
+    @property
+    def storages(self) -> frozenset[ProcessId]:
+        return self.membership.storages
+
+    @property
+    def supers(self) -> frozenset[ProcessId]:
+        return self.membership.supers
+
+    @property
+    def failed(self) -> frozenset[ProcessId]:
+        return frozenset(self._state.founders) - self.storages
+
+    @cached_property
+    def pending(self) -> frozenset[ProcessId]:
+        return frozenset(self.membership.convicted())
+
+    @property
+    def standbys(self) -> tuple[ProcessId, ...]:
+        return tuple(sorted(self.storages.difference(self._state.founders)))
+
+    @property
+    def retired(self) -> tuple[str, ...]:
+        return tuple(sorted(self._state.retired))
+
+    @property
+    def catalog(self) -> Catalog:
+        return self._state.catalog
+
+    @property
+    def tables(self) -> tuple[TableSchema, ...]:
+        return self.catalog.tables
+
+    @property
+    def loads(self) -> Loads:
+        return self._state.loads
+
+    def is_member(self, process: ProcessId) -> bool:
+        return process in self.membership
+
+    def members(self) -> frozenset[ProcessId]:
+        return self.membership.clients | self.storages | self.supers
+
+    # Placement. Every founder owns the whole key space; tables that it does not store stay empty there.
+
+    def replicas(self, table: int) -> tuple[ProcessId, ...]:
+        """Return the live holders of a table."""
+        known = self._state.tables.get(table)
+        return () if known is None else tuple(each for each in known.holders if each in self.storages)
+
+    def stores(self, process: ProcessId, table: int) -> bool:
+        return process in self.replicas(table)
+
+    def replica_sets(self) -> tuple[ReplicaSet, ...]:
+        return tuple(
+            ReplicaSet(FULL_RING, self.replicas(each.id), len(self._state.tables[each.id].holders), each.name)
+            for each in self.tables
+        )
+
+    def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
+        return (FULL_RING,) if process in self._state.founders else ()
+
+    def wanted(self, process: ProcessId) -> Scope:
+        return self.owned_arcs(process)
+
+    def holders(self, scope: Scope) -> frozenset[ProcessId]:
+        return frozenset(self._state.founders)
+
+    def borders(self) -> tuple[int, ...]:
+        return (0,)
+
+    def transfers(self, process: ProcessId) -> tuple[Transfer, ...]:
+        return ()
+
+    def load_orders(self, message: Message, after: Self) -> tuple[LoadOrder, ...]:
+        return self.loads.orders(decode_control(message.payload), after.loads)
+
+    def transaction_refusal(self, tables: Sequence[int]) -> str:
+        # The engine reports dropped tables, so that the client rebinds the transaction.
+        known = [each for each in map(self.catalog.by_id, dict.fromkeys(tables)) if each is not None]
+        for schema in known:
+            table = self._state.tables[schema.id]
+            if isinstance(table.write, str):
+                return table.write
+            if self.replicas(schema.id) != self.replicas(known[0].id):
+                return (
+                    f"{self.plugin} does not support transactions over tables on different nodes; "
+                    f"store {known[0].name!r} and {schema.name!r} on the same nodes"
+                )
+        return ""
+
+    def confirmation(self, table: int) -> ConfirmHolders:
+        """Return the message that every storage process submits for a new table."""
+        return ConfirmHolders(table, self._state.tables[table].holders)
+
+    # Data messages.
+
+    def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
+        if message.kind is MessageKind.CONFIG:
+            body = self._admitted(message)
+            if body is None:
+                return {}
+            if not isinstance(body, Join | Leave | Suspect | Trust):
+                self._after(body, message, is_strict=True)  # For its refusals.
+            joiner = set() if message.sender.role == "client" else {message.sender}
+            return dict.fromkeys(sorted(self.storages | self.supers | joiner), ())
+        choices = self._choices(message.sender, message.table, is_read=message.kind is MessageKind.READ)
+        route = self._state.headroom.filter(choices[message.replica_offset % len(choices)], message)
+        if isinstance(route, Refusal):
+            raise route
+        return route
+
+    def route(self, batch: Submission, start: int, stop: int) -> Routes:
+        tables, reads = batch.table[start:stop], batch.kind[start:stop] == MessageKind.READ
+        group = np.zeros(stop - start, np.int64)
+        found: list[Route] = []
+        for table in np.unique(tables).tolist():
+            for is_read in (False, True):
+                choices = self._choices(batch.sender, table, is_read=is_read)
+                rows = (tables == table) & (reads == is_read)
+                group[rows] = len(found) + batch.replica_offset[start:stop][rows] % len(choices)
+                found += choices
+        used, dense = np.unique(group, return_inverse=True)
+        routes = Routes(dense.astype(np.int64), tuple(found[index] for index in used.tolist()))
+        return self._state.headroom.filter_all(routes, batch, start, stop)
+
+    def _choices(self, sender: ProcessId, table: int, *, is_read: bool) -> list[Route]:
+        """Return the routes among which a data message's replica offset chooses."""
+        if not self.is_member(sender):
+            return [{}]
+        if sender.role != "client":
+            return [Refusal(f"{sender} is not a client; only clients can read and write")]
+        known = self._state.tables.get(table)
+        if known is None:
+            return [self.catalog.missing(table)]
+        targets = known.read if is_read else known.write
+        if isinstance(targets, str):
+            return [Refusal(targets)]
+        if is_read:
+            return [{each: (FULL_RING,)} for each in targets]
+        return [{each: (FULL_RING,) if each == targets[0] else () for each in targets}]
+
+    # Configuration messages.
+
+    def apply(self, message: Message) -> Self:
+        # Storage processes follow the routers' decision even where the plug-in behaves differently.
+        try:
+            body = self._admitted(message) if message.kind is MessageKind.CONFIG else None
+            after = self if body is None else self._after(body, message, is_strict=False)
+        except Refusal:
+            return self
+        return self if after == self else after
+
+    def suspects(self, message: Message) -> frozenset[ProcessId]:
+        return self.members() - self.apply(message).members()
+
+    def _admitted(self, message: Message) -> _Body | None:
+        """Decode a message that its sender may send; None if it is void."""
+        sender = message.sender
+        try:
+            body = _BODIES.decode(message.payload)
+        except (msgspec.MsgspecError, ValueError, RecursionError):
+            body = None
+        match body:
+            case Join(process):
+                check_join(message, process, self.membership, self._state.founders)
+            case _ if not self.is_member(sender):
+                return None
+            case None | Ready() | DropChange():
+                raise Refusal(f"{self.plugin} does not support this message: it is a move or malformed")
+            case Leave(process):
+                if process != sender:
+                    raise Refusal(f"{sender} cannot leave on behalf of {process}")
+                if process in self._state.founders:
+                    raise Refusal(str(unsupported(self, f"the moves needed to remove {process}")))
+            case Command() | ConfirmHolders():
+                if sender.role != ("client" if isinstance(body, Command) else "storage"):
+                    raise Refusal(f"a {sender.role} may not submit {type(body).__name__}")
+            case _:
+                check_control(sender, body, self.membership, self.catalog, self.loads)
+        return body
+
+    def _after(self, body: _Body, message: Message, *, is_strict: bool) -> Self:
+        """Return the next Config; `is_strict` adds the refusals that depend on the plug-in."""
+        state, members, sender = self._state, self.membership, message.sender
+        node = set() if sender.role == "client" else {sender.node}
+        match body:
+            case Join():
+                return self._with(retired=state.retired - node)._settled(members.joined(sender))
+            case Leave():
+                return self._with(retired=state.retired | node)._settled(members.without(sender))
+            case Suspect(accused):
+                return self._settled(members.voted(accused, sender))
+            case Trust(accused):
+                return self._settled(members.withdrawn(accused, sender))
+            case CreateTable():
+                return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
+            case DropTable() | AddColumn() | DropColumn():
+                catalog = self.catalog.after(body)
+                tables = {each.id: state.tables[each.id] for each in catalog.tables}
+                loads = self.loads.without_tables(catalog.tables)
+                # A pending process may have lost its last table.
+                return self._with(catalog=catalog, tables=tables, loads=loads)._settled(members)
+            case ConfirmHolders():
+                return self._confirmed(body)
+            case Command():
+                return self._commanded(body, is_strict)
+            case ReportHeadroom():
+                return self._with(headroom=state.headroom.after(sender, body))
+            case Pin(pinned):
+                for table in pinned:
+                    if is_strict and state.tables[table].fault:
+                        raise Refusal(state.tables[table].fault)
+                return self
+            case Sync() | Denied() | Ready() | DropChange():
+                return self
+        if is_strict and isinstance(body, BeginLoad | CommitLoad | SealLoad | PublishLoad):
+            (route,) = self._choices(sender, body.table, is_read=False)
+            if isinstance(route, Refusal):
+                raise route
+            if isinstance(body, CommitLoad | SealLoad):
+                self.loads.check_held(body, route)
+        return self._with(loads=self.loads.after(body, LoadId(sender, message.number)))
+
+    def _with(self, **changes: Any) -> Self:
+        return replace(self, _state=msgspec.structs.replace(self._state, **changes))
+
+    def _is_last_replica(self, process: ProcessId, members: Membership) -> bool:
+        groups = (self._state.founders, *(table.holders for table in self._state.tables.values()))
+        return any(members.storages.intersection(group) == {process} for group in groups)
+
+    def _settled(self, members: Membership) -> Self:
+        """Expel the convicted members, except last replicas, and route around them."""
+        for accused in members.convicted():
+            if not self._is_last_replica(accused, members):
+                return self._settled(members.without(accused))
+        after = self._with(membership=members, headroom=self._state.headroom.among(members.storages))
+        is_same = (after.failed, after.pending) == (self.failed, self.pending)
+        return after if is_same else after._routed(self.tables)
+
+    def _with_newest_placed(self, is_strict: bool) -> Self:
+        schema = self.tables[-1]
+        live = tuple(each for each in self._state.founders if each in self.storages - self.pending)
+        try:
+            table = _Table(self._targets("create", schema.name, live))
+        except Refusal as refusal:
+            if is_strict:
+                raise
+            table = _Table((), refusal.reason)
+        return self._with(tables=self._state.tables | {schema.id: table})._routed([schema], is_strict)
+
+    def _confirmed(self, report: ConfirmHolders) -> Self:
+        schema = self.catalog.by_id(report.table)
+        if schema is None or report == self.confirmation(schema.id):
+            return self
+        fault = (
+            f"{self.plugin} is not deterministic: processes chose different nodes for table "
+            f"{schema.name!r}; drop the table, and test the plug-in with check_config"
+        )
+        table = _Table(self._state.tables[schema.id].holders, fault)
+        return self._with(tables=self._state.tables | {schema.id: table})._routed([schema])
+
+    def _commanded(self, command: Command, is_strict: bool) -> Self:
+        saved = self._call("apply", lambda rules: _saved(rules.apply(command), self.rules_type))
+        members = self.membership
+        for node in self._call("suspects", lambda rules: _names(rules.suspects(command))):
+            if node not in _nodes(members.storages):
+                raise _Fault(f"{self.plugin} suspects {node!r}, which is not a live storage node")
+            for process in sorted(each for each in members.storages if each.node == node):
+                if self._is_last_replica(process, members):
+                    raise Refusal(f"{self.plugin} cannot expel {process}, which holds a last replica")
+                members = members.without(process)
+        return self._with(rules=saved)._settled(members)._routed(self.tables, is_strict)
+
+    # Calls of the plug-in.
+
+    def _routed(self, schemas: Iterable[TableSchema], is_strict: bool = False) -> Self:
+        """Recompute the destinations of tables; `is_strict` raises a defect instead of recording it."""
+
+        def outcome(kind: AccessKind, schema: TableSchema) -> tuple[ProcessId, ...] | str:
+            live = self.replicas(schema.id)
+            able = tuple(each for each in live if each not in self.pending)
+            # Writing around a pending replica would make it diverge.
+            if able != live and (kind == "write" or not able):
+                silent = min(self.pending.intersection(live))
+                return f"table {schema.name!r} is unavailable: {silent} is not responding"
+            try:
+                return self._targets(kind, schema.name, able)
+            except Refusal as refusal:
+                if is_strict and isinstance(refusal, _Fault):
+                    raise
+                return refusal.reason
+
+        tables = dict(self._state.tables)
+        for schema in schemas:
+            old = tables[schema.id]
+            read, write = old.fault or outcome("read", schema), old.fault or outcome("write", schema)
+            tables[schema.id] = _Table(old.holders, old.fault, read, write)
+        return self._with(tables=tables)
+
+    def _targets(self, kind: AccessKind, table: str, live: tuple[ProcessId, ...]) -> tuple[ProcessId, ...]:
+        nodes = _nodes(live)
+        if not nodes:
+            raise Refusal(f"table {table!r} is unavailable: no storage node is responding")
+
+        def ask(rules: BaseConfig) -> list[str]:
+            labels = {node: dict(sorted(self._state.labels[node].items())) for node in nodes}
+            return _names(rules.destset(Access(kind, table, nodes, labels)))
+
+        chosen = self._call("destset", ask)
+        if not chosen or not set(chosen) <= set(nodes) or (kind == "write" and len(chosen) < len(nodes)):
+            raise _Fault(
+                f"{self.plugin} chose {chosen} to {kind} table {table!r}; destset must return "
+                f"{'all' if kind == 'write' else 'one or more'} of {list(nodes)}"
+            )
+        return tuple(each for each in live if each.node in chosen)
+
+    def _call(self, method: str, call: Callable[[BaseConfig], T]) -> T:
+        """Call the plug-in repeatedly; errors and varying results become refusals that name it."""
+
+        rules = self.rules
+
+        def attempt() -> T | Refusal:
+            try:
+                return call(rules)
+            except Refusal as refusal:
+                return Refusal(f"{self.plugin}: {refusal.reason}")
+            except Exception as error:  # noqa: BLE001  # A plug-in may raise anything.
+                return _Fault(f"{self.plugin} failed in {method}: {type(error).__name__}: {error}")
+
+        first = attempt()
+        if any(repr(attempt()) != repr(first) for _ in range(REPEATS - 1)):
+            raise _Fault(
+                f"{self.plugin} is not deterministic: equal calls of {method} gave different results"
+            )
+        if isinstance(first, Refusal):
+            raise first
+        return first
+
+    # Encodings.
+
+    @cached_property
+    def _encoded(self) -> bytes:
+        return msgspec.msgpack.encode(self._state, order="deterministic")
+
+    def encode(self) -> bytes:
+        return self._encoded
+
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        state = _decode_state(data)
+        return cls(state.plugin.factory, state)
+
+    def digest(self) -> bytes:
+        return hashlib.blake2b(self._encoded, digest_size=16).digest()
+
+    def saved_state(self) -> bytes:
+        """Return, as JSON, what `restored` needs in addition to the catalog and the jobs."""
+        tables = sorted(self._state.tables.items())
+        holders = {key: _nodes(table.holders) for key, table in tables}
+        faults = {key: table.fault for key, table in tables if table.fault}
+        return msgspec.json.encode(_Saved(msgspec.Raw(self._state.rules), holders, faults))
+
+    def restored(self, catalog: Catalog, loads: Loads, state: bytes) -> Self:
+        """Return this founding Config with stored tables on their original nodes, including failed ones.
+
+        Raises
+        ------
+        PluginError
+            If the state does not fit the plug-in, or names a node that this cluster lacks.
+        """
+        try:
+            saved = msgspec.json.decode(state, type=_Saved)
+            rules = _saved(msgspec.json.decode(saved.state, type=self.rules_type), self.rules_type)
+        except msgspec.MsgspecError as error:
+            raise PluginError(f"{self.plugin} cannot read its stored state: {error}") from error
+        founders, tables = {each.node: each for each in self._state.founders}, {}
+        for schema in catalog.tables:
+            nodes = saved.holders[schema.id]
+            if missing := ", ".join(node for node in nodes if node not in founders):
+                raise PluginError(
+                    f"{self.plugin} stores table {schema.name!r} on {missing} and does not support moves; "
+                    "start the cluster with its original storage nodes"
+                )
+            tables[schema.id] = _Table(tuple(founders[x] for x in nodes), saved.faults.get(schema.id, ""))
+        return self._with(rules=rules, catalog=catalog, loads=loads, tables=tables)._routed(catalog.tables)
+
+
+def _nodes(processes: Iterable[ProcessId]) -> tuple[str, ...]:
+    return tuple(process.node for process in processes)
+
+
+def _names(returned: Iterable[str]) -> list[str]:
+    if isinstance(returned, str):
+        raise TypeError(f"expected a collection of node names, not the string {returned!r}")
+    return sorted(set(returned))
+
+
+def _saved(rules: object, expected: type[BaseConfig]) -> str:
+    if type(rules) is not expected:
+        raise TypeError(f"expected a {expected.__name__}, not a {type(rules).__name__}")
+    # Decoding checks the field types, so that no command can leave an unreadable state.
+    checked = msgspec.json.decode(msgspec.json.encode(rules), type=expected)
+    return msgspec.json.encode(checked, order="deterministic").decode()
+
+
+def _decode_state(data: bytes) -> _State:
+    try:
+        return msgspec.msgpack.decode(data, type=_State)
+    except (msgspec.MsgspecError, ValueError, RecursionError) as error:
+        raise RemoteProtocolError(f"malformed configuration: {error}") from error
