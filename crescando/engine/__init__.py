@@ -1,12 +1,91 @@
 """The storage engine interface, and the code that both engines share.
 
-Entry point: `base.Engine`.
-Reading order: statement, base, validate, plan, then kv (the reference) and scan.
+Entry point: `base.BasicEngine` and its capabilities; `KvEngine` over a `RowStore` for simple back ends.
+Reading order: statement, base, plugin, validate, plan, then kv (the reference) and scan.
 """
 
+from importlib import import_module
+from typing import TYPE_CHECKING, Any
+
 from crescando._moved import old_names
-from crescando.engine.base import Engine
+from crescando.engine.base import (
+    AccessPath,
+    BasicEngine,
+    BulkLoad,
+    Cancelled,
+    Engine,
+    Explained,
+    Failed,
+    Image,
+    Migration,
+    Partials,
+    Piece,
+    PinnedRead,
+    PinnedTables,
+    Pins,
+    ReadFault,
+    Results,
+    Rows,
+    Strips,
+)
+from crescando.engine.expressions.aggregate import States
+from crescando.engine.parallel import Workers
+from crescando.engine.plugin import capabilities
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.operations import Entry, singles
+from crescando.engine.statement.partition import row_positions
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Operation, Parameter, Shape
+from crescando.engine.write_results import Count, Rejection, Written
 
-__all__ = ["Engine"]
+if TYPE_CHECKING:
+    from crescando.engine.kv.engine import KvEngine
+    from crescando.engine.kv.rows import RowStore
 
-__getattr__ = old_names(__name__)
+__all__ = [
+    "AccessPath",
+    "Apply",
+    "BasicEngine",
+    "BulkLoad",
+    "Cancelled",
+    "Column",
+    "ColumnRef",
+    "Count",
+    "Engine",
+    "Entry",
+    "Explained",
+    "Failed",
+    "Image",
+    "Kind",
+    "KvEngine",
+    "LoadStep",
+    "Migration",
+    "Operation",
+    "Parameter",
+    "Partials",
+    "Piece",
+    "PinnedRead",
+    "PinnedTables",
+    "Pins",
+    "ReadFault",
+    "Rejection",
+    "Results",
+    "RowStore",
+    "Rows",
+    "Shape",
+    "States",
+    "Strips",
+    "Workers",
+    "Written",
+    "capabilities",
+    "row_positions",
+    "singles",
+]
+
+_old_name = old_names(__name__)
+
+
+def __getattr__(name: str) -> Any:
+    # Clients import this package too, and need no engine implementation.
+    if name in ("KvEngine", "RowStore"):
+        return getattr(import_module("crescando.engine.kv.engine"), name)
+    return _old_name(name)

@@ -8,7 +8,7 @@ batching or the physical layout.
 from __future__ import annotations
 
 from collections.abc import Callable, Collection, Sequence
-from typing import Any, NamedTuple, Protocol, runtime_checkable
+from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import msgspec
 import numpy as np
@@ -19,6 +19,7 @@ from crescando.engine.statement.load_steps import LoadRecords
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Column, Scalar, Shape
 from crescando.engine.write_results import Written
+from crescando.errors import PluginError
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, ProcessId, Scope
 
@@ -328,8 +329,12 @@ Cancelled = Callable[[], Collection[tuple[ProcessId, int]]]
 Called between blocks."""
 
 
-class Engine(Protocol):
-    """A storage engine, which executes operations in log order."""
+class CapabilityError(PluginError):
+    """The engine lacks a capability. Nothing has changed, so the storage process continues."""
+
+
+class BasicEngine(Protocol):
+    """What every storage engine must implement: tables, and operations in log order."""
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine, which must be disjoint, ascending and not wrap around.
@@ -338,39 +343,6 @@ class Engine(Protocol):
         the new ranges are kept, however the ranges are split. All other rows are deleted, and
         added ranges start empty.
         """
-        ...
-
-    def beside(self, arcs: Sequence[KeyRange]) -> Engine:
-        """Return a shadow engine for additional key ranges, with the same tables and no rows.
-
-        The shadow later replays everything this engine executes from now on, including catalog
-        changes, until it is adopted or discarded. The two may share memory and are never used
-        concurrently.
-        """
-        ...
-
-    def take_in(self, piece: Piece) -> None:
-        """Add a chunk transferred from another engine. Its rows must be in this engine's key ranges."""
-        ...
-
-    def adopt(self, other: Engine) -> None:
-        """Take over the key ranges and rows of a shadow engine that has caught up.
-
-        Both must have the same load records, unless this engine has no key ranges. The shadow
-        must not be used afterwards.
-        """
-        ...
-
-    def image(self, scope: Scope) -> Image:
-        """Take a snapshot of some of this engine's key ranges, without copying rows."""
-        ...
-
-    def pin(self, tables: Sequence[int]) -> PinnedTables:
-        """Pin the current state of whole tables, without copying rows. Unknown tables are ignored."""
-        ...
-
-    def weigh(self, scope: Scope) -> tuple[int, int]:
-        """Return the row count and approximate bytes in the given key ranges, including staged rows."""
         ...
 
     def create_table(self, schema: TableSchema) -> None:
@@ -409,13 +381,62 @@ class Engine(Protocol):
         """
         ...
 
-    def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
-        """Return the plan of an operation without executing it. Errors go in `Explained.fault`."""
+    def statistics(self) -> dict[str, int]:
+        """Return counters: at least rows and bytes, and any of staged_rows, loads and pinned_bytes.
+
+        Staged rows and rows retained only for pins count towards ``bytes`` but not ``rows``.
+        Unlike the other methods, this one may be called from any thread and must not block.
+        """
+        ...
+
+
+class Migration(Protocol):
+    """The capability to copy key ranges, for moves, healing and data directories."""
+
+    def image(self, scope: Scope) -> Image:
+        """Take a snapshot of some of this engine's key ranges, without copying rows."""
+        ...
+
+    def beside(self, arcs: Sequence[KeyRange]) -> Self:
+        """Return a shadow engine for additional key ranges, with the same tables and no rows.
+
+        The shadow later replays everything this engine executes from now on, including catalog
+        changes, until it is adopted or discarded. The two may share memory and are never used
+        concurrently.
+        """
+        ...
+
+    def take_in(self, piece: Piece) -> None:
+        """Add a chunk transferred from another engine. Its rows must be in this engine's key ranges."""
+        ...
+
+    def adopt(self, other: Any) -> None:
+        """Take over the key ranges and rows of a shadow engine that has caught up.
+
+        Both must have the same load records, unless this engine has no key ranges. The shadow
+        must not be used afterwards.
+        """
+        ...
+
+    def weigh(self, scope: Scope) -> tuple[int, int]:
+        """Return the row count and approximate bytes in the given key ranges, including staged rows."""
         ...
 
     def digest(self, table: int, key_range: KeyRange) -> bytes:
         """Return an order-independent digest of the rows in a key range, excluding staged rows."""
         ...
+
+
+class Pins(Protocol):
+    """The capability to serve pinned snapshots."""
+
+    def pin(self, tables: Sequence[int]) -> PinnedTables:
+        """Pin the current state of whole tables, without copying rows. Unknown tables are ignored."""
+        ...
+
+
+class BulkLoad(Protocol):
+    """The capability to load atomically: `execute` also accepts `LoadStep` entries."""
 
     def digest_loads(self, key_range: KeyRange) -> bytes:
         """Return an order-independent digest of the load records and the rows staged in a key range.
@@ -424,11 +445,12 @@ class Engine(Protocol):
         """
         ...
 
-    def statistics(self) -> dict[str, int]:
-        """Return counters such as rows, bytes, operations, staged_rows, loads and pinned_bytes.
 
-        Staged rows and rows retained only for pins count towards ``bytes`` but not ``rows``.
-        """
+class Engine(BasicEngine, Migration, Pins, BulkLoad, Protocol):
+    """A storage engine with every capability, as the storage role sees it."""
+
+    def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
+        """Return the plan of an operation without executing it. Errors go in `Explained.fault`."""
         ...
 
 

@@ -21,6 +21,7 @@ from crescando.engine.expressions.constants import is_single
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
+from crescando.engine.statement.partition import carries_positions
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.errors import (
     InvariantError,
@@ -169,9 +170,15 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
     StatementError
         If they are not of its types, or of different lengths.
     """
+    length = None
+    if parameters and carries_positions(schema):
+        parameters, positions = parameters[:-1], parameters[-1]
+        if not isinstance(positions, Column) or positions.type is not DataType.INT64:
+            raise StatementError(f"rows of table {schema.name!r} must end with their ring positions")
+        _validate_column("ring position", positions)
+        length = len(positions)
     if len(parameters) != len(column_ids):
         raise StatementError(f"expected values for {len(column_ids)} columns, got {len(parameters)}")
-    length = None
     for column_id, values in zip(column_ids, parameters, strict=True):
         definition = schema.column_by_id(column_id)
         if definition is None:

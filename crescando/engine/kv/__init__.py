@@ -6,7 +6,7 @@ shares types, ring positions, aggregate states, digests and validation with the
 scan engine, but evaluates expressions independently.
 
 Entry point: `KvEngine`.
-Reading order: engine, table, scalar, operators.
+Reading order: engine, table, rows, scalar, operators.
 """
 
 from crescando.engine.kv.engine import KvEngine

@@ -28,6 +28,7 @@ from crescando.engine.kv.loads import KvLoads
 from crescando.engine.kv.operators import canonical
 from crescando.engine.kv.pieces import VALUE_BYTES, KvImage, take_in
 from crescando.engine.kv.pinned import KvPin
+from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.plan import Plan, make_plan
 from crescando.engine.statement.arcs import check_held, checked_arcs
@@ -54,9 +55,16 @@ _COUNTERS = (
 
 
 class KvEngine:
-    """The reference implementation of `Engine`, with one dictionary per table."""
+    """The reference implementation of `Engine`, with one dictionary per table.
 
-    def __init__(self) -> None:
+    Parameters
+    ----------
+    store : RowStore, optional
+        Holds the row values for this engine alone. Keys and staged rows always stay in the process.
+    """
+
+    def __init__(self, store: RowStore | None = None) -> None:
+        self._heap = Heap() if store is None else ExternalHeap(store)
         self._arcs: tuple[KeyRange, ...] = ()
         self._tables: dict[int, KvTable] = {}
         self._plans: dict[tuple[bytes, int], Plan | Exception] = {}
@@ -71,13 +79,14 @@ class KvEngine:
         for table in self._tables.values():
             table.set_arcs(self._arcs)
         self._loads.set_arcs(self._arcs)
+        self._heap.flush()
 
     def beside(self, arcs: Sequence[KeyRange]) -> KvEngine:
         """Return a shadow engine for additional key ranges; see `Engine.beside`."""
         if self._main is not None:
             raise InvariantError("a shadow engine cannot create another shadow engine")
         other = KvEngine()
-        other._main = self
+        other._main, other._heap = self, self._heap
         other.set_arcs(arcs)
         for table in self._tables.values():
             other.create_table(table.schema)
@@ -95,6 +104,7 @@ class KvEngine:
             self._loads.take_in(piece)
             return
         take_in(table, piece)
+        self._heap.flush()
 
     def adopt(self, other: Engine) -> None:
         """Take over the key ranges and rows of a shadow engine; see `Engine.adopt`."""
@@ -131,17 +141,19 @@ class KvEngine:
         """Create an empty table; see `Engine.create_table`."""
         if schema.id in self._tables:
             raise InvariantError(f"table {schema.id} already exists")
-        self._tables[schema.id] = KvTable(schema, self._arcs)
+        self._tables[schema.id] = KvTable(schema, self._arcs, self._heap)
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
         self._tables.pop(table, None)
         self._loads.changed(table)
+        self._heap.flush()
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
         self._tables[schema.id].alter(schema)
         self._loads.changed(schema.id)
+        self._heap.flush()
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
         """Execute operations in log order; see `Engine.execute`."""
@@ -160,6 +172,7 @@ class KvEngine:
             for unit in units(operations):
                 self._execute_unit(unit, answers, cancelled)
         self._count(n_operations)
+        self._heap.flush()
         executed = last_position(entries[-1])
         return [told.results(sender, executed) for sender, told in answers.items()]
 
@@ -209,16 +222,24 @@ class KvEngine:
         """Return counters: rows, estimated bytes, cycles, operations, rows written and rows scanned."""
         tables = list(self._tables.values())
         pinned = sum(pin.n_bytes for each in self._pins if (pin := each()) is not None)
-        n_values = sum(len(table) * len(table.schema.columns) for table in tables)
+        if isinstance(self._heap, ExternalHeap):
+            # The main engine reports the heap that it shares with its shadows.
+            stored = self._heap.n_bytes if self._main is None else 0
+        else:
+            stored = VALUE_BYTES * sum(len(table) * len(table.schema.columns) for table in tables)
         return {
             "rows": sum(map(len, tables)),
             "staged_rows": self._loads.n_rows,
             "loads": self._loads.n_open,
-            "bytes": VALUE_BYTES * (self._loads.n_values + n_values) + pinned,
+            "bytes": VALUE_BYTES * self._loads.n_values + stored + pinned,
             "pinned_bytes": pinned,
             **self._counters,
             "compactions": 0,
         }
+
+    def reclaim(self) -> None:
+        """Free the rows of closed pins and discarded shadow engines."""
+        self._heap.flush()
 
     def _count(self, n_operations: int) -> None:
         counters = self._counters

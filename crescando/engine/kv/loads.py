@@ -18,7 +18,8 @@ from crescando.engine.base import Failed, Piece
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.table import Key, KvTable, Row, identity, lies_in, rank
+from crescando.engine.kv.rows import Key, Row
+from crescando.engine.kv.table import KvTable, identity, lies_in, rank, reported
 from crescando.engine.load_state import Records, Refused, Rejected, check_stage, part_of, place, tell
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
@@ -35,7 +36,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import row_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.validate import validate_staged
 from crescando.engine.write_results import Rejection, Written
@@ -224,10 +225,11 @@ class KvLoads:
             if hidden is not None and hidden.is_sealed:
                 table = self._tables[load.begin.table]
                 if table.schema.primary_key:
-                    table.reserved.update(identity(self._key(table, row)) for row in hidden.rows.values())
+                    table.reserved.update(identity(self._key(table, x, at)) for at, x in hidden.rows.items())
 
-    def _key(self, table: KvTable, row: dict[int, Any]) -> Key:
-        return tuple(row[table.schema.column(name).id] for name in table.schema.primary_key)
+    def _key(self, table: KvTable, row: dict[int, Any], at: _Place) -> Key:
+        key = tuple(row[table.schema.column(name).id] for name in table.schema.primary_key)
+        return table.key_at(key, at[2])
 
     def execute(self, step: LoadStep) -> Written | Failed:
         """Execute a step."""
@@ -264,8 +266,8 @@ class KvLoads:
             raise Refused("load", f"load {work.load!r} is sealed; nothing more can be staged")
         check_stage(work, load.begin, schema)
         table, hidden = self._tables[load.begin.table], self._hidden[work.load]
-        given = dict(zip(load.begin.columns, work.columns, strict=True))
-        positions = ring_positions(schema, given[schema.column(schema.partition_key).id]).tolist()
+        given = dict(zip(load.begin.columns, work.columns, strict=False))
+        positions = row_positions(schema, load.begin.columns, work.columns).tolist()
         lists = {column_id: column.to_list() for column_id, column in given.items()}
         for row, ring in enumerate(positions):
             at = part_of(work.partition, work.attempt), place(work.chunk, row), ring
@@ -275,10 +277,10 @@ class KvLoads:
                 shares.add(LoadCount.STAGED, self._arc_of(at))
                 continue
             values = {column_id: items[row] for column_id, items in lists.items()}
-            key = self._key(table, values) or (position, row)
+            key = self._key(table, values, at) or (position, row)
             cause = table.fault_of_given(values)
             if cause is not None:
-                shares.reject(LoadCount.STAGED, self._arc_of(at), key, cause)
+                shares.reject(LoadCount.STAGED, self._arc_of(at), reported(table.schema, key), cause)
                 continue
             hidden.rows[at] = values
             if not schema.primary_key:
@@ -317,17 +319,17 @@ class KvLoads:
         for at in sorted(hidden.rows):
             arc, row = self._arc_of(at), hidden.rows[at]
             if table.schema.primary_key:
-                key = self._key(table, row)
+                key = self._key(table, row, at)
                 known = identity(key)
                 if known in seen:
-                    shares.reject(LoadCount.DUPLICATE, arc, key, Cause.DUPLICATE_KEY)
+                    shares.reject(LoadCount.DUPLICATE, arc, reported(table.schema, key), Cause.DUPLICATE_KEY)
                     continue
                 seen.add(known)
                 cause = Cause.DUPLICATE_KEY if table.get(key) is not None else None
                 if cause is None and known in table.reserved:
                     cause = Cause.RESERVED_KEY
                 if cause is not None:
-                    shares.reject(LoadCount.CLASHING, arc, key, cause)
+                    shares.reject(LoadCount.CLASHING, arc, reported(table.schema, key), cause)
                     continue
             kept.append(at)
             shares.add(LoadCount.RESERVED, arc)
@@ -338,7 +340,7 @@ class KvLoads:
         self, table: KvTable, begin: Begin, hidden: HiddenRows, at: _Place, shares: _Shares
     ) -> None:
         arc, row = self._arc_of(at), hidden.rows[at]
-        key = self._key(table, row) or hidden.hidden_keys[at]
+        key = self._key(table, row, at) or hidden.hidden_keys[at]
         known, write = table.get(key), begin.write
         if write in (LoadWrite.UPDATE, LoadWrite.DELETE):
             if known is None:
@@ -353,7 +355,7 @@ class KvLoads:
         if known is None:
             cause = table.fault_of_birth(row, key)
             if cause is not None:
-                shares.reject(LoadCount.INSERTED, arc, key, cause)
+                shares.reject(LoadCount.INSERTED, arc, reported(table.schema, key), cause)
                 return
             table.add([Row(table.values_of(row), key, at[2])])
             shares.add(LoadCount.INSERTED, arc)

@@ -11,7 +11,8 @@ from crescando.engine.base import Piece
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.table import KvTable, Row
+from crescando.engine.kv.rows import Row
+from crescando.engine.kv.table import KvTable
 from crescando.engine.validate import validate_piece
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
@@ -101,7 +102,7 @@ def take_in(table: KvTable, piece: Piece) -> None:
     key_places = [schema.column_names.index(name) for name in schema.primary_key]
     rows = []
     for values, position in zip(zip(*lists, strict=True), piece.position.tolist(), strict=True):
-        key = tuple(values[place] for place in key_places) if key_places else values[n_columns:]
+        key = table.key_at(tuple(values[place] for place in key_places), position) or values[n_columns:]
         rows.append(Row(list(values[:n_columns]), key, position))
     table.add(rows)
 

@@ -16,11 +16,12 @@ from typing import Any
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.operators import canonical, in_calendar, is_nan, number, to_number
+from crescando.engine.kv.rows import Heap, Key, Row
 from crescando.engine.kv.scalar import Compiled, compile_term, smallest_cause
 from crescando.engine.plan import Plan
 from crescando.engine.returning import RETURNED_MAX
 from crescando.engine.statement.functions import TEMPORAL, Cause
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import carries_positions, row_positions
 from crescando.engine.statement.ranges import key_constant, number_of
 from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape
 from crescando.engine.transactions import STEP_ROWS
@@ -28,20 +29,6 @@ from crescando.engine.write_results import Count, Rejection
 from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import KeyRange, Scope
-
-Key = tuple[Any, ...]
-
-
-@dataclass(slots=True, eq=False)
-class Row:
-    """A row: its values in the schema's order, its (perhaps hidden) key, and where it lies.
-
-    The list of values is replaced when they change, never changed itself, so that images may keep it.
-    """
-
-    values: list[Any]
-    key: Key
-    position: int
 
 
 @dataclass(frozen=True, slots=True)
@@ -65,6 +52,7 @@ class Tally:
 
     def __init__(self, arcs: Sequence[KeyRange], schema: TableSchema, outputs: Sequence[Returned]) -> None:
         self._arcs = arcs
+        self._schema = schema
         self._affected = [0] * len(arcs)
         places = {column.id: place for place, column in enumerate(schema.columns)}
         self._outputs = [(places[each.column.column], each.is_before) for each in outputs]
@@ -103,7 +91,13 @@ class Tally:
         if not failures:
             return Count(self._arcs[arc], affected, 0, None, returned)
         _, cause, key = min(failures, key=lambda failure: failure[:2])
-        return Count(self._arcs[arc], affected, len(failures), Rejection(key, cause.text), returned)
+        return Count(
+            self._arcs[arc],
+            affected,
+            len(failures),
+            Rejection(reported(self._schema, key), cause.text),
+            returned,
+        )
 
     def _columns(self, arc: int) -> tuple[Column, ...]:
         rows = self._returned[arc]
@@ -128,9 +122,11 @@ class KvTable:
         Keys that no insert or upsert may bring, as `identity` gives them.
     """
 
-    def __init__(self, schema: TableSchema, arcs: Sequence[KeyRange]) -> None:
+    def __init__(self, schema: TableSchema, arcs: Sequence[KeyRange], heap: Heap | None = None) -> None:
+        self._heap = heap or Heap()
         self.reserved: set[Key] = set()
-        self._rows: dict[Key, Row] = {}
+        self._rows: dict[Key, Any] = {}
+        """References into the heap, by key identity."""
         self._take(schema)
         self.set_arcs(arcs)
 
@@ -152,7 +148,16 @@ class KvTable:
         """
         if any(self._arc_of(row.position) < 0 for row in rows):
             raise InvariantError(f"rows of table {self.schema.name!r} are outside the expected key ranges")
-        self._rows.update((identity(row.key), row) for row in rows)
+        for row in rows:
+            self._store(row, row.values)
+
+    def _store(self, row: Row, values: list[Any]) -> list[Any]:
+        """Store a new version of a row and return its values."""
+        self._rows[identity(row.key)] = self._heap.keep(Row(values, row.key, row.position))
+        return values
+
+    def _scan(self) -> Iterator[Row]:
+        return self._heap.fetch(list(self._rows.values()))
 
     def adopt(self, other: KvTable, arcs: Sequence[KeyRange]) -> None:
         """Take over the rows of another table, which lie in others of the arcs."""
@@ -167,6 +172,7 @@ class KvTable:
         self._places = {column.id: place for place, column in enumerate(schema.columns)}
         self._key_ids = tuple(schema.column(name).id for name in schema.primary_key)
         self._key_places = tuple(self._places[column_id] for column_id in self._key_ids)
+        self._by_position = carries_positions(schema)
         self._partition_id = schema.column(schema.partition_key).id
 
     def alter(self, schema: TableSchema) -> None:
@@ -174,19 +180,17 @@ class KvTable:
         before = self._places
         self._take(schema)
         sources = [before.get(column.id) for column in schema.columns]
-        for row in self._rows.values():
-            row.values = [None if place is None else row.values[place] for place in sources]
+        for row in list(self._scan()):
+            self._store(row, [None if place is None else row.values[place] for place in sources])
 
     def rows_in(self, scope: Scope) -> Iterator[Row]:
         """Give the rows that lie in some ring ranges."""
-        return (row for row in self._rows.values() if lies_in(row.position, scope))
+        return self._heap.fetch([row for row in self._rows.values() if lies_in(row.position, scope)])
 
     def still(self) -> KvTable:
         """Give the table as it is now, whatever becomes of this one; values are kept by both."""
-        still = KvTable(self.schema, self._arcs)
-        still._rows = {
-            identity: Row(row.values, row.key, row.position) for identity, row in self._rows.items()
-        }
+        still = KvTable(self.schema, self._arcs, self._heap)
+        still._rows = dict(self._rows)
         return still
 
     def read(self, plan: Plan, operation: Operation) -> list[list[Any]] | ReadError:
@@ -231,7 +235,7 @@ class KvTable:
         if not failures:
             return answers
         _, cause, key = min(failures, key=lambda failure: failure[:2])
-        return ReadError(key, cause)
+        return ReadError(reported(self.schema, key), cause)
 
     def write(self, plan: Plan, operation: Operation) -> Tally:
         """Execute a write on every row, whatever its scope."""
@@ -252,22 +256,32 @@ class KvTable:
         """Give the rows on which the predicate is TRUE or an ERROR, with its value."""
         where = plan.shape.where
         if where is None:
-            return [(row, True) for row in self._rows.values()]
+            return [(row, True) for row in self._scan()]
         test = compile_term(where, self._places, operation.parameters)
-        tested = ((row, test(row.values)) for row in self._candidates(plan, operation.parameters))
+        tested = ((row, test(row.values)) for row in self._candidates(plan, operation))
         return [(row, truth) for row, truth in tested if truth is True or type(truth) is Cause]
 
-    def _candidates(self, plan: Plan, parameters: tuple[Any, ...]) -> Iterator[Row]:
+    def key_at(self, key: Key, position: int) -> Key:
+        """Return the key under which a row with this primary key is stored.
+
+        It includes a position from a partitioner plug-in. If that put one key in two arcs, the outcome of
+        a write would otherwise depend on which arcs a replica holds.
+        """
+        return (*key, position) if key and self._by_position else key
+
+    def _candidates(self, plan: Plan, operation: Operation) -> Iterator[Row]:
         """Give the rows that the predicate can match: the one with the key it asks for, or all."""
         wanted = self._wanted_key(plan)
-        if wanted is None:
-            yield from self._rows.values()
+        scope, parameters = operation.scope, operation.parameters
+        is_point = plan.shape.kind is Kind.READ and len(scope) == 1 and scope[0].low == scope[0].high
+        if wanted is None or (self._by_position and not is_point):
+            yield from self._scan()
             return
         folded = (
             key_constant(self.schema.columns[place].type, number_of(each.type, parameters[each.index]))
             for place, each in zip(self._key_places, wanted, strict=True)
         )
-        row = self._rows.get(identity(tuple(folded)))
+        row = self.get(self.key_at(tuple(folded), scope[0].low if is_point else 0))
         if row is not None:
             yield row
 
@@ -293,18 +307,18 @@ class KvTable:
             assignments.append((place, self.schema.columns[place], term, assignment.term.type))
         for row, truth in self._matching(plan, operation):
             cause = truth if type(truth) is Cause else None
-            before = row.values
+            before = after = row.values
             if cause is None:
                 values = [fit(column, term(row.values), kind) for _, column, term, kind in assignments]
                 cause = smallest_cause(values)
                 if cause is None:
                     places = (place for place, *_ in assignments)
-                    row.values = _replaced(before, zip(places, values, strict=True))
-            tally.add(self._arc_of(row.position), row.key, cause, before, row.values)
+                    after = self._store(row, _replaced(before, zip(places, values, strict=True)))
+            tally.add(self._arc_of(row.position), row.key, cause, before, after)
 
     def _bring(self, operation: Operation, tally: Tally) -> None:
-        given: dict[int, Column] = dict(zip(operation.shape.columns, operation.parameters, strict=True))
-        positions = ring_positions(self.schema, given[self._partition_id]).tolist()
+        given: dict[int, Column] = dict(zip(operation.shape.columns, operation.parameters, strict=False))
+        positions = row_positions(self.schema, operation.shape.columns, operation.parameters).tolist()
         lists = {column_id: column.to_list() for column_id, column in given.items()}
         lacks_value = any(not column.nullable and column.id not in given for column in self.schema.columns)
         first = max(operation.step, 0) * STEP_ROWS
@@ -316,17 +330,22 @@ class KvTable:
             for column_id, items in lists.items():
                 values[self._places[column_id]] = items[ordinal]
             key = tuple(values[place] for place in self._key_places)
-            key = key or (operation.position, first + ordinal)
+            key = self.key_at(key, position) or (operation.position, first + ordinal)
             cause = self._fault_of(values, given)
             if lacks_value and operation.shape.kind is Kind.INSERT:
                 # The only cause above this one is a NaN key's.
                 cause = Cause.NULL_VALUE if cause is None else min(cause, Cause.NULL_VALUE)
-            known = self._rows.get(identity(key))
-            before = None if known is None else known.values
-            row = Row(values, key, position)
-            if cause is None:
-                cause = self._place(operation, row, given)
-            tally.add(arc, key, cause, before, row.values if known is None else known.values)
+            known = self.get(key)
+            if cause is None and known is None:
+                cause = self.fault_of_birth(given, key)
+                if cause is None:
+                    self._store(Row(values, key, position), values)
+            elif cause is None and known is not None:
+                if operation.shape.kind is Kind.INSERT:
+                    cause = Cause.DUPLICATE_KEY
+                else:
+                    values = self.put(known, {i: values[self._places[i]] for i in given})
+            tally.add(arc, key, cause, None if known is None else known.values, values)
 
     def _fault_of(self, values: list[Any], given: Iterable[int]) -> Cause | None:
         """Say why no state of the table could accept a row, if so."""
@@ -336,30 +355,17 @@ class KvTable:
             causes.append(Cause.NAN_KEY)
         return smallest_cause(causes)
 
-    def _place(self, operation: Operation, row: Row, given: dict[int, Column]) -> Cause | None:
-        known_as = identity(row.key)
-        known = self._rows.get(known_as)
-        if known is None:
-            cause = self.fault_of_birth(given, row.key)
-            if cause is None:
-                self._rows[known_as] = row
-            return cause
-        if operation.shape.kind is Kind.INSERT:
-            return Cause.DUPLICATE_KEY
-        places = (self._places[column_id] for column_id in given if column_id not in self._key_ids)
-        known.values = _replaced(known.values, ((place, row.values[place]) for place in places))
-        return None
-
     # One row of a load.
 
     def get(self, key: Key) -> Row | None:
         """Give the row with a key."""
-        return self._rows.get(identity(key))
+        found = self._rows.get(identity(key))
+        return None if found is None else next(self._heap.fetch((found,)))
 
-    def put(self, row: Row, given: Mapping[int, Any]) -> None:
-        """Put values by column id into a row that is there; its key stays what it is."""
+    def put(self, row: Row, given: Mapping[int, Any]) -> list[Any]:
+        """Update the non-key columns of an existing row by column id, and return its new values."""
         places = ((self._places[i], value) for i, value in given.items() if i not in self._key_ids)
-        row.values = _replaced(row.values, places)
+        return self._store(row, _replaced(row.values, places))
 
     def remove(self, key: Key) -> None:
         """Let the row with a key go."""
@@ -409,6 +415,11 @@ def _first(shape: Shape, operation: Operation, rows: list[list[Any]]) -> list[li
         output = sort.output
         ordered.sort(key=lambda row: rank((row[output],)), reverse=sort.is_descending)
     return ordered[: operation.parameters[shape.limit.index]]
+
+
+def reported(schema: TableSchema, key: Key) -> Key:
+    """Return a key as errors report it, without the position that `KvTable.key_at` may have added."""
+    return key[: len(schema.primary_key) or None]
 
 
 def lies_in(position: int, scope: Scope) -> bool:

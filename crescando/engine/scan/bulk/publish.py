@@ -25,6 +25,7 @@ from crescando.engine.statement.load_steps import (
     LoadStep,
     LoadWrite,
 )
+from crescando.engine.statement.partition import U64, carries_positions
 from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import Holding
@@ -112,6 +113,10 @@ class _Staged:
             )
         return concatenate(values, [len(rows) for rows in self._rows])
 
+    def positions(self) -> U64:
+        """Return the ring positions of all rows."""
+        return np.concatenate([x.position[rows] for x, rows in zip(self._segments, self._rows, strict=True)])
+
     def keep(self, kept: Mask) -> None:
         """Let some rows go; what else is known of them stays as it was."""
         for segment, rows, start in zip(self._segments, self._rows, self._starts.tolist(), strict=False):
@@ -142,6 +147,9 @@ class _Keys:
         self._table = table
         self.values = [staged.column(key_id) for key_id in table.key_ids]
         words = [key_words(value) for value in self.values]
+        self._positions = staged.positions() if carries_positions(table.schema) else None
+        if self._positions is not None:
+            words.append(self._positions.view(np.int64))
         n_rows = staged.n_rows
         self.of_row = self.chosen = np.arange(n_rows)
         if not _has_equal(words):
@@ -176,7 +184,8 @@ class _Keys:
         keys = self.values
         if self.has_duplicates:
             keys = [value.take(self.chosen) for value in keys]
-        return KeyIndex(self._table.key_ids, keys)
+        positions = None if self._positions is None else self._positions[self.chosen]
+        return KeyIndex(self._table.key_ids, keys, positions)
 
 
 _Met = list[tuple[Segment, I64, I64]]

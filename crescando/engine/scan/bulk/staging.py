@@ -32,7 +32,7 @@ from crescando.engine.statement.load_steps import (
     Seal,
     Stage,
 )
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import row_positions
 from crescando.engine.storage.export import export_hidden
 from crescando.engine.storage.table import (
     HIDDEN_ORDINAL,
@@ -165,8 +165,8 @@ class Loads:
             raise Refused("load", f"load {work.load!r} is sealed; nothing more can be staged")
         check_stage(work, load.begin, schema)
         table = self._tables[load.begin.table]
-        given = dict(zip(load.begin.columns, work.columns, strict=True))
-        positions = ring_positions(schema, given[schema.column(schema.partition_key).id])
+        given = dict(zip(load.begin.columns, work.columns, strict=False))
+        positions = row_positions(schema, load.begin.columns, work.columns)
         arcs = table.arc_of(positions)
         rows: I64 = np.arange(len(arcs))
         if len(arcs) and int(arcs.min()) < 0:

@@ -33,7 +33,7 @@ from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PointIndex
 from crescando.engine.statement.arcs import arc_of
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import carries_positions, row_positions
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, Table
@@ -89,8 +89,7 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
     operation = np.repeat(group.every, lengths)
     ordinal = np.arange(len(operation)) - np.repeat(np.cumsum(lengths) - lengths, lengths)
     given = {column_id: [columns[place] for columns in rows] for place, column_id in enumerate(shape.columns)}
-    partition_id = schema.column(schema.partition_key).id
-    position = ring_positions(schema, Column.join(given[partition_id]))
+    position = row_positions(schema, shape.columns, *rows)
     arc = arc_of(position, arcs)
     owned: I64 | slice = slice(None)
     if len(arc) and int(arc.min()) < 0:
@@ -191,6 +190,7 @@ class KeySlots:
     def __init__(self, table: Table, incoming: Sequence[Incoming]) -> None:
         self._key_ids = table.key_ids
         self._unique = bool(table.schema.primary_key)
+        self._by_position = carries_positions(table.schema)
         accepted = [(rows.error == 0).nonzero()[0] for rows in incoming]
         lengths = [len(rows) for rows in accepted]
         self.keys = [
@@ -208,7 +208,8 @@ class KeySlots:
         for rows, kept in zip(incoming, accepted, strict=True):
             rows.slot[kept] = slots[start : start + len(kept)]
             start += len(kept)
-        self._index = KeyIndex(self._key_ids, self.keys) if self._unique else None
+        positions = self.position if self._by_position else None
+        self._index = KeyIndex(self._key_ids, self.keys, positions) if self._unique else None
         self.any_reserved = False
         reserved = np.zeros(self.n_slots, np.bool_)
         for block in table.reserved_blocks():
@@ -224,6 +225,8 @@ class KeySlots:
         if not self._unique:
             return np.arange(n_rows), np.arange(n_rows)
         words = [key_words(key) for key in self.keys]
+        if self._by_position:
+            words.append(self.position.view(np.int64))
         if len(words) == 1 and _surely_differ(words[0]):
             return np.arange(n_rows), np.arange(n_rows)
         order = np.argsort(words[0], kind="stable") if len(words) == 1 else np.lexsort(words)
@@ -255,11 +258,16 @@ class KeyIndex:
     key_ids : sequence of int
     keys : sequence of Value, each of shape (n,)
         Texts in the table's pools; no key comes twice.
+    positions : ndarray of uint64, optional
+        Positions from a partitioner plug-in, which must match too. If it put one key in two arcs,
+        the outcome would otherwise depend on which arcs a replica holds.
     """
 
-    def __init__(self, key_ids: Sequence[int], keys: Sequence[Value]) -> None:
+    def __init__(self, key_ids: Sequence[int], keys: Sequence[Value], positions: U64 | None = None) -> None:
         self._key_ids = key_ids
         self._words = [key_words(key) for key in keys]
+        if positions is not None:
+            self._words.append(positions.view(np.int64))
         self._n_keys = len(self._words[0])
         self._index = PointIndex(_fingerprint(self._words), np.arange(self._n_keys))
 
@@ -268,6 +276,8 @@ class KeyIndex:
         if self._n_keys == 0:
             return _NOTHING, _NOTHING
         words = [key_words(block.column(key)) for key in self._key_ids]
+        if len(words) < len(self._words):
+            words.append(block.positions().view(np.int64))
         pairs = list(self._index.probe(_fingerprint(words)))
         if not pairs:
             return _NOTHING, _NOTHING

@@ -18,7 +18,7 @@ from dataclasses import dataclass, field
 from functools import partial
 from typing import TypeVar
 
-from crescando.engine.base import Engine, Image, Piece, Results
+from crescando.engine.base import CapabilityError, Engine, Image, Piece, Results
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, Interleaved, Operations, Part
 from crescando.engine.statement.shape import Kind
@@ -157,6 +157,8 @@ class AreaState:
         What is to be executed yet, in bytes and steps.
     is_held : bool
         Whether the main engine holds all of its ranges, and executes what comes on them.
+    refusal : str
+        Why the engine cannot receive the transfer, if it cannot.
     """
 
     copy: CopyId
@@ -165,6 +167,7 @@ class AreaState:
     log_bytes: int
     n_logged: int
     is_held: bool
+    refusal: str = ""
 
 
 @dataclass(frozen=True, slots=True)
@@ -217,6 +220,7 @@ class _Area:
     is_whole: bool = False
     n_taken: int = 0
     n_rows: int = 0
+    refusal: str = ""
 
     @property
     def is_idle(self) -> bool:
@@ -312,10 +316,16 @@ class Areas:
             case Recut():
                 self._recut(step, engine)
             case OpenArea():
-                beside = engine.beside(cut(step.missing, step.borders)) if step.missing else None
-                self._areas[step.copy] = _Area(step.scope, step.missing, beside)
+                area = self._areas[step.copy] = _Area(step.scope, step.missing, None)
+                try:
+                    area.engine = engine.beside(cut(step.missing, step.borders)) if step.missing else None
+                except CapabilityError as refusal:
+                    area.refusal = str(refusal)
             case TakeImage():
-                image = self._images[step.copy] = engine.image(step.scope)
+                try:
+                    image = self._images[step.copy] = engine.image(step.scope)
+                except CapabilityError:
+                    return  # The receiver runs the same engine and aborts the transfer.
                 self._taken.append(
                     ImageTaken(step.copy, step.at, image.n_pieces, image.n_rows, image.n_bytes)
                 )
@@ -448,7 +458,9 @@ class Areas:
 
     def _state(self, copy: CopyId, area: _Area) -> AreaState:
         is_held = area.engine is None and covers(self._held, area.scope)
-        return AreaState(copy, area.n_taken, area.n_rows, area.log_bytes, len(area.log), is_held)
+        return AreaState(
+            copy, area.n_taken, area.n_rows, area.log_bytes, len(area.log), is_held, area.refusal
+        )
 
 
 def _bytes_of(area: _Area) -> int:

@@ -12,7 +12,7 @@ from collections import OrderedDict, deque
 from collections.abc import Callable
 from dataclasses import dataclass, field
 
-from crescando.engine.base import Engine, PinnedRead, PinnedTables, Strips
+from crescando.engine.base import CapabilityError, Engine, PinnedRead, PinnedTables, Strips
 from crescando.engine.statement.shape import Shape
 from crescando.errors import StatementError
 from crescando.protocol.pins import Fetch, Fetched, Holding, PinAnswer, PinFault, PinId
@@ -117,7 +117,11 @@ class PinnedImages:
             )
             self._taken.append((step.pin, PinFault("over", text)))
             return
-        pin = self._pins[step.pin] = engine.pin(step.tables)
+        try:
+            pin = self._pins[step.pin] = engine.pin(step.tables)
+        except CapabilityError as refusal:
+            self._taken.append((step.pin, PinFault("over", str(refusal))))
+            return
         weights = [[pin.weigh(schema.id, (arc,)) for arc in step.owned] for schema in pin.schemas]
         holding = Holding(
             step.at,

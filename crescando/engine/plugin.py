@@ -1,0 +1,160 @@
+"""Create the engine of a storage node from a plug-in, and complete it to the full `Engine` interface."""
+
+from __future__ import annotations
+
+import weakref
+from collections.abc import Callable, Sequence
+from functools import partial
+from itertools import groupby
+from typing import Any, cast
+
+from crescando.engine.base import (
+    BasicEngine,
+    BulkLoad,
+    Cancelled,
+    CapabilityError,
+    Engine,
+    Explained,
+    Failed,
+    Migration,
+    Pins,
+    Results,
+)
+from crescando.engine.parallel import Workers
+from crescando.engine.statement.load_steps import LoadStep
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Shape
+from crescando.errors import PluginError, StatementError
+from crescando.registry import Plugin
+from crescando.types import ProcessId, Scope
+
+_CAPABILITIES: dict[str, type] = {"migration": Migration, "pins": Pins, "bulk load": BulkLoad}
+
+_RETURN_HANDLES = frozenset({"image", "pin", "read"})
+"""Methods whose results run more of the plug-in's code."""
+
+
+def missing_methods(engine: object, contract: type) -> list[str]:
+    """Return the methods of a protocol that an engine lacks or has set to None."""
+    return [name for name in vars(contract) if name[0] != "_" and not callable(getattr(engine, name, None))]
+
+
+def capabilities(engine: object) -> frozenset[str]:
+    """Return which of ``migration``, ``pins`` and ``bulk load`` an engine implements."""
+    if isinstance(engine, _Adapter):
+        engine = engine._inner
+    return frozenset(name for name, each in _CAPABILITIES.items() if not missing_methods(engine, each))
+
+
+def create_engine(plugin: Plugin, workers: Workers, node: str, *, durable: bool = False) -> Engine:
+    """Create an engine for the storage node named `node`; `durable` if the node has a data directory."""
+    engine = plugin.call(workers)
+    if plugin.name in ("scan", "kv"):  # The built-in engines are complete.
+        return cast("Engine", engine)
+    if missing := missing_methods(engine, BasicEngine):
+        raise PluginError(
+            f"{plugin} returned a {type(engine).__name__} that lacks {', '.join(missing)}; "
+            "implement crescando.engine.BasicEngine"
+        )
+    adapter = _Adapter(engine, plugin)
+    if durable:
+        adapter.require("migration", "a data directory")
+    if hasattr(engine, "open"):
+        adapter.open(node)
+    if hasattr(engine, "close"):
+        # A scan thread may outlive its process, so only the last reference can close the engine.
+        weakref.finalize(adapter, engine.close)
+    return cast("Engine", adapter)
+
+
+class _Attributed:
+    """Forwards to an object of a plug-in and names the plug-in in its exceptions."""
+
+    def __init__(self, inner: Any, plugin: Plugin) -> None:
+        self._inner = inner
+        self._plugin = plugin
+
+    def __getattr__(self, name: str) -> Any:
+        member = getattr(self._inner, name)
+        return partial(self._call, name) if callable(member) else member
+
+    def _call(self, name: str, *arguments: Any) -> Any:
+        try:
+            result = getattr(self._inner, name)(*arguments)
+        except Exception as error:
+            if name == "read" and isinstance(error, StatementError):
+                raise
+            raise PluginError(
+                f"{self._plugin} failed in {name}(): {type(error).__name__}: {error}"
+            ) from error
+        return _Attributed(result, self._plugin) if name in _RETURN_HANDLES else result
+
+
+class _Adapter(_Attributed):
+    """Supplies defaults for optional methods and refuses work that needs a missing capability."""
+
+    def __init__(self, inner: Any, plugin: Plugin) -> None:
+        super().__init__(inner, plugin)
+        self._capabilities = capabilities(inner)
+
+    def _refusal(self, capability: str, use: str) -> str:
+        return f"{self._plugin} lacks the {capability} capability, which {use} needs; use another engine"
+
+    def require(self, capability: str, use: str) -> None:
+        if capability not in self._capabilities:
+            raise CapabilityError(self._refusal(capability, use))
+
+    def _optional(self, name: str) -> Callable[..., Any] | None:
+        return partial(self._call, name) if callable(getattr(self._inner, name, None)) else None
+
+    def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
+        if "bulk load" in self._capabilities:
+            return list(self._call("execute", entries, cancelled))
+        results: list[Results] = []
+        for is_load, group in groupby(entries, lambda entry: isinstance(entry, LoadStep)):
+            if is_load:
+                results += (self._refuse(step) for step in group if isinstance(step, LoadStep))
+            else:
+                results += self._call("execute", list(group), cancelled)
+        return results
+
+    def _refuse(self, step: LoadStep) -> Results:
+        text = self._refusal("bulk load", "an atomic load")
+        failed = Failed(step.number, step.position, step.scope, "invalid", (), text)
+        return Results(ProcessId("", ""), step.sender, step.position, failed=(failed,))
+
+    def statistics(self) -> dict[str, int]:
+        return {"pinned_bytes": 0, "staged_rows": 0, "loads": 0, **self._call("statistics")}
+
+    def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Any:
+        explain = self._optional("explain")
+        return explain(shape, parameters) if explain else Explained(fault=f"{self._plugin} lacks explain()")
+
+    def reclaim(self) -> None:
+        if reclaim := self._optional("reclaim"):
+            reclaim()
+
+    def pin(self, tables: Sequence[int]) -> Any:
+        self.require("pins", "a pinned snapshot")
+        return self._call("pin", tables)
+
+    def weigh(self, scope: Scope) -> Any:
+        # Moves are planned before they are refused; equal weights also keep the balancer idle.
+        weigh = self._optional("weigh")
+        return weigh(scope) if weigh else (0, 0)
+
+    def _migrate(self, name: str, *arguments: Any) -> Any:
+        self.require("migration", "moving or copying rows")
+        return self._call(name, *arguments)
+
+    def image(self, scope: Scope) -> Any:
+        return self._migrate("image", scope)
+
+    def digest(self, *arguments: Any) -> Any:
+        return self._migrate("digest", *arguments)
+
+    def beside(self, arcs: Scope) -> _Adapter:
+        return _Adapter(self._migrate("beside", arcs), self._plugin)
+
+    def adopt(self, other: _Adapter) -> None:
+        self._migrate("adopt", other._inner)

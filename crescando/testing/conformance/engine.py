@@ -1,0 +1,263 @@
+"""Check a storage engine by running it in lockstep with the reference engine."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable, Iterator, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from crescando.engine.base import Engine, Image, Partials, PinnedTables, Results, Rows, Strips
+from crescando.engine.expressions.aggregate import finish
+from crescando.engine.kv import KvEngine
+from crescando.engine.parallel import IN_TURN
+from crescando.engine.plugin import capabilities, create_engine
+from crescando.engine.statement.load_steps import (
+    NO_EPOCH,
+    Abort,
+    Begin,
+    Commit,
+    LoadRule,
+    LoadWork,
+    LoadWrite,
+    Publish,
+    Seal,
+    Stage,
+)
+from crescando.engine.statement.operations import Entry
+from crescando.engine.statement.shape import Column
+from crescando.registry import Choice, select
+from crescando.schema import TableSchema
+from crescando.testing.conformance.engine_workload import Workload, select_all
+from crescando.testing.conformance.rules import ConformanceError
+from crescando.types import FULL_RING, KeyRange, Scope
+
+_QUARTERS = tuple(KeyRange(n << 62, ((n + 1) << 62) - 1) for n in range(4))
+_STRIPS = 3
+_CALLS_MAX = 10_000
+"""Bounds a pinned read that makes no progress."""
+
+
+def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str = "s1") -> frozenset[str]:
+    """Check the required contract and every capability that an engine has; return those capabilities.
+
+    Parameters
+    ----------
+    engine : str, callable or plugin
+        As for ``crescando.open(engine=...)``.
+    seeds : iterable of int
+        Each seed runs a random workload on a new engine.
+    node : str
+        The node name for the engine's ``open`` method.
+
+    Raises
+    ------
+    ConformanceError
+        If the engine raises or differs from the reference. ``rule`` is ``execution``, ``catalog``,
+        ``key ranges``, ``statistics`` or the name of a capability.
+    PluginError
+        If the engine cannot be created.
+    """
+    plugin = select("engine", engine)
+    offered: frozenset[str] = frozenset()
+    for seed in seeds:
+        subject = create_engine(plugin, IN_TURN, node)
+        offered = capabilities(subject)
+        run = _Lockstep(subject, Workload(seed))
+        required = {"execution": run.execution, "catalog": run.catalog, "key ranges": run.key_ranges}
+        optional = {"pins": run.pins, "bulk load": run.bulk_load, "migration": run.migration}
+        checks = (
+            required | {"statistics": run.statistics} | {k: v for k, v in optional.items() if k in offered}
+        )
+        for rule, check in checks.items():
+            try:
+                check()
+            except Exception as error:
+                raise ConformanceError(rule, str(error) or repr(error), f"{plugin}, seed {seed}") from error
+    return offered
+
+
+class _Lockstep:
+    """Applies every step to the subject and the reference, and compares what they report."""
+
+    def __init__(self, subject: Engine, workload: Workload) -> None:
+        self._engines: Sequence[Engine] = subject, KvEngine()
+        self._workload = workload
+        self._arcs: Scope = ()
+
+    def _call(self, method: str, *arguments: Any) -> list[Any]:
+        return [getattr(engine, method)(*arguments) for engine in self._engines]
+
+    def _agree(self, method: str, *arguments: Any) -> None:
+        _compare(f"{method}()", *([each] for each in self._call(method, *arguments)))
+
+    def _set_arcs(self, arcs: Scope) -> None:
+        self._arcs = arcs
+        self._call("set_arcs", arcs)
+
+    def _execute(self, entries: Sequence[Entry]) -> None:
+        _compare("execute()", *map(_facts, self._call("execute", entries)))
+
+    def _read_all(self) -> None:
+        schemas = self._workload.schemas.values()
+        self._execute([self._workload.operation(select_all(each), (), self._arcs) for each in schemas])
+
+    def _churn(self) -> None:
+        self._read_all()
+        self._execute(self._workload.batch(self._arcs))
+        self._read_all()
+
+    def _alter(self, table: int) -> None:
+        for schema in self._workload.alter(table):
+            self._call("alter_table", schema)
+
+    def execution(self) -> None:
+        self._set_arcs(_QUARTERS)
+        for schema in self._workload.schemas.values():
+            self._call("create_table", schema)
+        for _ in range(5):
+            self._churn()
+
+    def catalog(self) -> None:
+        stale = self._workload.batch(self._arcs)
+        self._alter(1)
+        self._call("drop_table", 2)
+        self._execute(stale)
+        self._workload.schemas[3] = self._workload.schemas.pop(2).with_ids(3)
+        self._call("create_table", self._workload.schemas[3])
+        self._churn()
+
+    def key_ranges(self) -> None:
+        for arcs in ((FULL_RING,), _QUARTERS[::2], _QUARTERS):
+            self._set_arcs(arcs)
+            self._churn()
+
+    def statistics(self) -> None:
+        _compare(
+            "rows and bytes > 0", *([(each["rows"], each["bytes"] > 0)] for each in self._call("statistics"))
+        )
+
+    def pins(self) -> None:
+        schemas = dict(self._workload.schemas)
+        pins = self._call("pin", [*schemas, 99])
+        self._churn()
+        self._alter(1)
+        _compare("pinned schemas", *(pin.schemas for pin in pins))
+        for schema in schemas.values():
+            _compare("pinned rows", *(_pinned_rows(pin, schema) for pin in pins))
+            _compare("pinned row counts", *([pin.weigh(schema.id, _QUARTERS[:2])[0]] for pin in pins))
+        for pin in pins:
+            pin.close()
+        _compare("pinned_bytes after close()", *([each["pinned_bytes"]] for each in self._call("statistics")))
+
+    def _load(self, *steps: LoadWork) -> None:
+        self._execute([self._workload.load_step(step, self._arcs) for step in steps])
+        self._agree("digest_loads", _QUARTERS[0])
+        self._read_all()
+
+    def _stage(self, name: str, write: LoadWrite, rule: LoadRule = LoadRule.FAIL) -> None:
+        columns = self._workload.schemas[1].columns[: 1 if write is LoadWrite.DELETE else None]
+        winner, loser = (Stage(name, 0, attempt, 0, self._workload.rows(columns, 20)) for attempt in (0, 1))
+        self._load(
+            Begin(name, 1, write, rule, tuple(each.id for each in columns), name), winner, loser, winner
+        )
+
+    def bulk_load(self) -> None:
+        for write in LoadWrite:
+            for rule in (LoadRule.KEEP, LoadRule.REPLACE) if write is LoadWrite.INSERT else (LoadRule.FAIL,):
+                name = f"{write.value} {rule.value}"
+                self._stage(name, write, rule)
+                commit = Commit(name, name, NO_EPOCH, ((0, 0),))
+                self._load(commit, commit)
+        for end in (Abort("aborted"), Publish("published", "published", NO_EPOCH)):
+            self._stage(end.load, LoadWrite.INSERT)
+            self._load(Seal(end.load, end.load, NO_EPOCH, ((0, 0),)))
+            self._churn()
+            self._load(end)
+
+    def migration(self) -> None:
+        has_loads = "bulk load" in capabilities(self._engines[0])
+        if has_loads:
+            self._stage("moved", LoadWrite.UPSERT)
+        moved, mains = _QUARTERS[:2], self._engines
+        _compare("weigh()", *([rows] for rows, _ in self._call("weigh", moved)))
+        images: list[Image] = self._call("image", moved)
+        _compare("snapshot row counts", *([image.n_rows] for image in images))
+        self._churn()
+        self._set_arcs(_QUARTERS[2:])
+        shadows = self._call("beside", moved)
+        # Each engine imports the other's snapshot, which checks the format in both directions.
+        for shadow, image in zip(shadows, reversed(images), strict=True):
+            for index in range(image.n_pieces):
+                image.piece(index)  # A chunk is requested again after a lost connection.
+                shadow.take_in(image.piece(index))
+            image.close()
+        self._churn()
+        self._engines, self._arcs = shadows, moved
+        self._churn()
+        for main, shadow in zip(mains, shadows, strict=True):
+            main.adopt(shadow)
+        self._engines, self._arcs = mains, _QUARTERS
+        if has_loads:
+            self._load(Commit("moved", "moved", NO_EPOCH, ((0, 0),)))
+        self._churn()
+        for table in self._workload.schemas:
+            self._agree("digest", table, moved[0])
+
+
+def _compare(what: str, found: Iterable[object], expected: Iterable[object]) -> None:
+    # By representation, so that NaN equals itself and 1 differs from True.
+    ours, theirs = Counter(map(repr, found)), Counter(map(repr, expected))
+    if ours != theirs:
+        raise AssertionError(
+            f"{what}: unexpected {sorted(ours - theirs)[:2]}, missing {sorted(theirs - ours)[:2]}"
+        )
+
+
+def _rows(columns: Sequence[Column]) -> list[tuple[Any, ...]]:
+    return list(zip(*(column.to_list() for column in columns), strict=True))
+
+
+def _facts(batch: Iterable[Results]) -> Iterator[tuple[Any, ...]]:
+    """Flatten results so that row order, grouping and paging make no difference."""
+    for results in batch:
+        to = results.to.node
+        pages: list[Rows | Partials] = [*results.rows, *results.partials]
+        for page in pages:
+            for index, number in enumerate(page.number.tolist()):
+                if isinstance(page, Rows):
+                    columns = [each.slice(*page.offsets[index : index + 2]) for each in page.columns]
+                else:
+                    n_groups, keys, states = page.of_read(index)
+                    columns = [*keys, *(finish(each, n_groups) for each in states)]
+                if index or not page.part:
+                    types = [each.type.value for each in columns]
+                    yield number, to, "read", int(page.position[index]), page.scopes[page.scope[index]], types
+                yield from ((number, to, "row", row) for row in _rows(columns))
+        for report in (each for written in results.written for each in written.reports()):
+            yield report.number, to, "write", report.position
+            for count in report.counts:
+                if count.affected or count.rejected:
+                    returned = sorted(map(repr, _rows(count.returned)))
+                    yield report.number, to, replace(count, returned=()), returned
+        for failed in results.failed:
+            yield failed.number, to, replace(failed, text="")
+
+
+def _pinned_rows(pin: PinnedTables, schema: TableSchema) -> Iterator[tuple[Any, ...]]:
+    """Read from each sub-range to the end, as a reader that changes replicas does."""
+    for first in range(_STRIPS):
+        read = pin.read(select_all(schema), (), KeyRange(0, _QUARTERS[2].high), _STRIPS)
+        strip, offset = first, 0
+        for _ in range(_CALLS_MAX):
+            if read.look():
+                page = read.give(strip, offset, 2048)
+                if not isinstance(page, Strips):
+                    raise AssertionError(f"a pinned read failed: {page.text}")
+                yield from ((first, row) for row in _rows(page.columns))
+                strip, offset = page.strip, page.offset
+                if strip >= _STRIPS:
+                    break
+        else:
+            raise AssertionError("a pinned read does not end")
