@@ -8,7 +8,8 @@ over a network and in the simulator.
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from typing import Any, Protocol
 
 import msgspec
@@ -113,3 +114,34 @@ class Scheduler(Protocol):
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
         """Call back at a time."""
         ...
+
+
+@dataclass(frozen=True, slots=True)
+class Declaration:
+    """A wire message and the processes that may send it. Undeclared messages are refused.
+
+    Parameters
+    ----------
+    message : type
+        A ``msgspec.Struct`` with ``array_like=True`` and a unique string tag, such as ``"raft.append"``.
+    roles : sequence of (str, str)
+        The permitted pairs of sender and receiver role.
+    sender : callable, optional
+        Returns the process that a message names as its sender, which must be the authenticated peer.
+    form : type, optional
+        A struct with the same tag that is sent in place of the message.
+    pack, unpack : callable, optional
+        Convert a message to and from `form`.
+    """
+
+    message: Any
+    roles: Sequence[tuple[str, str]] = (("router", "router"),)
+    sender: Callable[[Any], ProcessId] | None = None
+    form: Any = None
+    pack: Callable[[Any], Any] | None = None
+    unpack: Callable[[Any], Any] | None = None
+
+    @property
+    def kind(self) -> Any:
+        """The message's class, without type arguments."""
+        return getattr(self.message, "__origin__", self.message)

@@ -4,15 +4,16 @@ from __future__ import annotations
 
 import os
 import warnings
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field, fields
 
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
-from crescando.engine.kv import KvEngine
+from crescando.engine.kv.engine import create as create_kv
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.engine import create as create_scan
 from crescando.errors import SpecError
+from crescando.registry import Choice, select
 from crescando.roles.limits import ClientLimits, StorageLimits
 from crescando.roles.supervisor.balancing import BalancingPolicy
 from crescando.roles.supervisor.core import SuperTiming
@@ -32,11 +33,11 @@ __all__ = [
     "SuperTiming",
 ]
 
-ENGINES: dict[str, Callable[[Workers], Engine]] = {
-    "scan": lambda workers: ScanEngine(workers=workers),
-    "kv": lambda _: KvEngine(),
-}
-"""Storage engine factories by name. Each takes the workers that run parts of a scan cycle."""
+ENGINES: dict[str, Callable[[Workers], Engine]] = {"scan": create_scan, "kv": create_kv}
+"""Engine factories by name, for this process only. They take precedence over installed plug-ins."""
+
+COMPONENTS = ("transport", "consensus", "routing", "engine", "placement")
+"""The settings that select a plug-in."""
 
 SCAN_THREADS_MAX = 4
 """Upper bound of the default number of scan threads."""
@@ -47,6 +48,17 @@ def _half_of_the_cores() -> int:
     affinity = getattr(os, "sched_getaffinity", None)
     n_cores = len(affinity(0)) if affinity is not None else os.cpu_count() or 1
     return max(1, min(n_cores // 2, SCAN_THREADS_MAX))
+
+
+def _checked_labels(labels: object) -> dict[str, dict[str, str]]:
+    """Return a copy, so that the caller cannot change the labels of a running store."""
+    example = "as in {'s1': {'region': 'eu'}}"
+    if not isinstance(labels, Mapping):
+        raise SpecError(f"labels must map node names to their labels, {example}, not {labels!r}")
+    for node, own in labels.items():
+        if not isinstance(own, Mapping) or not all(isinstance(x, str) for x in (node, *own, *own.values())):
+            raise SpecError(f"the labels of {node!r} must map strings to strings, {example}, not {own!r}")
+    return {node: dict(own) for node, own in labels.items()}
 
 
 @dataclass(frozen=True, slots=True)
@@ -97,8 +109,9 @@ class ClusterSpec:
         Number of threads over which a scan cycle is divided. In an embedded cluster all storage
         processes share these threads and run one cycle at a time. The default is half of the available
         cores, at least one and at most four.
-    engine : str
-        Storage engine: ``scan``, the shared-scan engine, or ``kv``, a simple and slow reference engine.
+    engine : str or callable
+        Storage engine: ``scan``, the shared-scan engine; ``kv``, a simple and slow reference engine; or a
+        plug-in.
     paxos : PaxosTiming
         Consensus timing of the routers.
     router : RouterLimits
@@ -115,6 +128,11 @@ class ClusterSpec:
         Logging and checkpoints; used only with a data directory.
     balancing : BalancingPolicy
         Whether and when the ring is rebalanced automatically.
+    transport, consensus, routing, placement : str or callable
+        Like ``engine``, each takes a plug-in's name, a factory or the result of `crescando.plugin`. With
+        the default transport, the processes of an embedded store exchange messages in memory.
+    labels : mapping
+        Labels of storage nodes, for placement and routing plug-ins: ``{"s1": {"region": "eu"}}``.
 
     Raises
     ------
@@ -128,7 +146,7 @@ class ClusterSpec:
     replication: int = 1
     standby_routers: int = 0
     scan_threads: int = field(default_factory=_half_of_the_cores)
-    engine: str = "scan"
+    engine: Choice = "scan"
     paxos: PaxosTiming = field(default_factory=PaxosTiming)
     router: RouterLimits = field(default_factory=RouterLimits)
     storage: StorageLimits = field(default_factory=StorageLimits)
@@ -137,6 +155,20 @@ class ClusterSpec:
     healing: HealingPolicy = field(default_factory=HealingPolicy)
     balancing: BalancingPolicy = field(default_factory=BalancingPolicy)
     durability: Durability = field(default_factory=Durability)
+    transport: Choice = "tls"
+    consensus: Choice = "multipaxos"
+    routing: Choice = "rubberband"
+    placement: Choice | None = None
+    labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict, hash=False)
+
+    def choices(self) -> dict[str, Choice]:
+        """Return the selected plug-ins by kind."""
+        chosen = {kind: getattr(self, kind) for kind in COMPONENTS}
+        if isinstance(self.engine, str):
+            chosen["engine"] = ENGINES.get(self.engine, self.engine)
+        if self.placement is None:
+            del chosen["placement"]
+        return chosen
 
     def __post_init__(self) -> None:
         for name in ("routers", "storages", "supers", "replication", "scan_threads"):
@@ -151,8 +183,9 @@ class ClusterSpec:
                 "number",
                 stacklevel=3,
             )
-        if self.engine not in ENGINES:
-            raise SpecError(f"engine must be one of {', '.join(sorted(ENGINES))}, not {self.engine!r}")
+        for kind, choice in self.choices().items():
+            select(kind, choice)
+        object.__setattr__(self, "labels", _checked_labels(self.labels))
         for part in (self.paxos, self.router, self.storage, self.super_, self.client):
             for setting in fields(part):
                 value = getattr(part, setting.name)

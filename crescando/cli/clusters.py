@@ -322,7 +322,9 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
     """Open a cluster's store as its administrator."""
     from crescando.cluster.remote import connect
 
-    with connect(url_of(file), tls=folder / file.certificates, client=ADMIN) as store:
+    with connect(
+        url_of(file), tls=folder / file.certificates, client=ADMIN, transport=file.spec.transport
+    ) as store:
         yield store
 
 

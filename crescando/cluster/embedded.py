@@ -9,11 +9,12 @@ from __future__ import annotations
 import logging
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from typing import Any
 
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
@@ -26,18 +27,20 @@ from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
 from crescando.composition.backend import LoopBackend
+from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
 from crescando.nodes.monitoring import Monitor
 from crescando.nodes.serving import Server
+from crescando.registry import Choice
 from crescando.routing.ecast.router import Router
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.scan_threads import ScanThreads, Team
-from crescando.spec import ENGINES, ClusterSpec
-from crescando.transport.inprocess import InProcessHub
+from crescando.spec import COMPONENTS, ClusterSpec
+from crescando.transport.base import NetworkTransport
 from crescando.transport.joint import JointTransport
 from crescando.types import KeyRange, ProcessId
 from crescando.warming import warm_kernels
@@ -70,35 +73,43 @@ class Cluster(Administration):
         self.spec = spec
         self.path: Path | None = None
         self._disk_error: DiskError | None = None
-        if spec.engine == "scan":
-            warm_kernels()
-        self._team = Team(spec.scan_threads)
-        make_engine = partial(ENGINES[spec.engine], self._team)
-        stored = None
-        with ExitStack() as stack:
-            if path is not None:
-                disk = stack.enter_context(locked(path))
-                self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
-            self._directory_lock = stack.pop_all()
-        self._assembly = Assembly(spec) if stored is None else stored.assembly
-        self._loop = LoopThread("crescando")
-        self._transport = JointTransport(InProcessHub(self._loop.agenda))
+        self.components = components = Components.of(spec)
         self._server: Server | None = None
-        self._scanner = ScanThreads(1)
-        self._processes = Processes(self._loop, self._transport, self._scanner)
-        self._monitor = Monitor.embedded(self._loop, self._processes)
-        self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
-        self._processes.on_disk_error = self._on_disk_error
-        self._standbys = Standbys(
-            self._processes, self._assembly, self._loop, self._routers, make_engine, stored
-        )
         self._backends: dict[ProcessId, LoopBackend] = {}
         self._n_clients = 0
         self._looked: dict[str, tuple[ProcessStatus, ...]] = {}
         self._looked_lead: ProcessId | None = None
         self.on_shutdown: Callable[[], object] | None = None
-        self._loop.call(self._start)
-        self.default = self.connect("default")
+        if components.uses_kernels:
+            warm_kernels()
+        # Any plug-in may raise; that must leave no thread, socket or lock behind.
+        with ExitStack() as undo:
+            self._directory_lock = undo.enter_context(ExitStack())
+            self._team = Team(spec.scan_threads)
+            undo.callback(self._team.close, timeout_s)
+            make_engine = partial(components.make_engine, self._team, durable=path is not None)
+            stored = None
+            if path is not None:
+                disk = self._directory_lock.enter_context(locked(path))
+                self.path, stored = disk.root, LocalStore(disk, spec, make_engine, os.urandom(16).hex())
+            self._assembly = Assembly(spec) if stored is None else stored.assembly
+            self._loop = LoopThread("crescando")
+            undo.callback(self._loop.stop, timeout_s)
+            self._inner_transport = components.make_embedded_transport(self._loop)
+            self._transport = JointTransport(self._inner_transport)
+            self._scanner = ScanThreads(1)
+            undo.callback(self._scanner.close, timeout_s)
+            self._processes = Processes(self._loop, self._transport, self._scanner)
+            undo.callback(self._loop.call, self._stop)
+            self._monitor = Monitor.embedded(self._loop, self._processes)
+            self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
+            self._processes.on_disk_error = self._on_disk_error
+            self._standbys = Standbys(
+                self._processes, self._assembly, self._loop, self._routers, make_engine, stored
+            )
+            self._loop.call(self._start)
+            self.default = self.connect("default")
+            undo.pop_all()
 
     def _start(self) -> None:
         names = self._assembly.names
@@ -106,6 +117,16 @@ class Cluster(Administration):
             self._routers.start(me)
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
+
+    def _stop(self) -> None:
+        if self._server is not None:
+            self._server.stop()
+        for process in self._processes.values():
+            if process.pump is not None:
+                process.pump.stop()
+                process.forget("the store was closed")
+        if isinstance(self._inner_transport, NetworkTransport):
+            self._inner_transport.close()
 
     # Sessions.
 
@@ -130,7 +151,9 @@ class Cluster(Administration):
         """Accept connections from remote clients; see `Store.serve`."""
         if self._server is not None:
             raise SpecError("the store is already serving; it can listen on only one address")
-        server = Server(self._loop, self._transport, self._processes, self._routers.present, tls)
+        server = Server(
+            self._loop, self._transport, self._processes, self._routers.present, tls, self.components
+        )
         url = server.start(address)
         self._server = server
         return url
@@ -230,10 +253,10 @@ class Cluster(Administration):
         """Restart a router as a new incarnation. A majority must remain without it."""
         return self._routers.restart(process, timeout_s=timeout_s)
 
-    def config(self) -> Rubberband:
+    def config(self) -> StoreConfig:
         """Return the latest routing configuration known to a running router."""
 
-        def newest() -> Rubberband:
+        def newest() -> StoreConfig:
             routers = [
                 process.core
                 for process in self._processes.values()
@@ -243,7 +266,7 @@ class Cluster(Administration):
                 raise CrescandoError("no router is running")
             leader = self._processes.leader()
             best = leader or max(routers, key=lambda router: router.mseq.position)
-            config: Rubberband = best.mseq.config
+            config: StoreConfig = best.mseq.config
             return config
 
         return self._loop.call(newest)
@@ -333,16 +356,8 @@ class Cluster(Administration):
             except CrescandoError as error:
                 logger.info("closing without a checkpoint; the next open replays the log: %s", error)
 
-        def stop() -> None:
-            if self._server is not None:
-                self._server.stop()
-            for process in self._processes.values():
-                if process.pump is not None:
-                    process.pump.stop()
-                    process.forget("the store was closed")
-
         try:
-            self._loop.call(stop, max(0.1, deadline_s - time.monotonic()))
+            self._loop.call(self._stop, max(0.1, deadline_s - time.monotonic()))
         except CrescandoError as error:
             logger.warning("the store's event loop is not responding: %s", error)
         self._scanner.close(max(0.1, deadline_s - time.monotonic()))
@@ -374,6 +389,12 @@ def open(  # The verb that users know.
     storages: int = 1,
     supers: int = 1,
     replication: int = 1,
+    transport: Choice | None = None,
+    consensus: Choice | None = None,
+    routing: Choice | None = None,
+    engine: Choice | None = None,
+    placement: Choice | None = None,
+    labels: Mapping[str, Mapping[str, str]] | None = None,
     spec: ClusterSpec | None = None,
     seed: int | None = None,
     timeout_s: float = 30.0,
@@ -392,8 +413,12 @@ def open(  # The verb that users know.
         above 1 are mainly useful for testing failures.
     replication : int
         Number of replicas of each row.
+    transport, consensus, routing, engine, placement : str or callable, optional
+        A plug-in's name, a factory or the result of `crescando.plugin`; see `ClusterSpec`.
+    labels : mapping, optional
+        Labels of storage nodes, such as ``{"s1": {"region": "eu"}}``.
     spec : ClusterSpec, optional
-        The complete settings. Cannot be combined with the counts above.
+        The complete settings. Cannot be combined with the counts; plug-ins and labels override it.
     seed : int, optional
         Seed for election jitter.
     timeout_s : float
@@ -410,10 +435,18 @@ def open(  # The verb that users know.
     SpecError
         If the settings are invalid.
     """
+    chosen = zip(
+        (*COMPONENTS, "labels"), (transport, consensus, routing, engine, placement, labels), strict=True
+    )
+    given: dict[str, Any] = {name: value for name, value in chosen if value is not None}
     if spec is None:
-        spec = ClusterSpec(routers=routers, storages=storages, supers=supers, replication=replication)
+        spec = ClusterSpec(
+            routers=routers, storages=storages, supers=supers, replication=replication, **given
+        )
     elif (routers, storages, supers, replication) != (1, 1, 1, 1):
         raise SpecError("specify either a spec or process counts, not both")
+    elif given:
+        spec = replace(spec, **given)
     if path == ":memory:":
         path = None
     if path is not None and (not isinstance(path, str | os.PathLike) or path == "" or "://" in str(path)):

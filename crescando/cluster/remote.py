@@ -25,12 +25,12 @@ from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.store import Store
 from crescando.cluster.closing import close_at_exit
 from crescando.composition.backend import LoopBackend
+from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.reconnecting import ReconnectingBackend
 from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SessionRefusedError, SpecError
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import ANSWER_S, Asking
 from crescando.nodes.files import client_credentials
-from crescando.protocol import codec as wire
 from crescando.protocol.discovery import (
     NOBODY_LEADS,
     NODE,
@@ -42,18 +42,16 @@ from crescando.protocol.discovery import (
     node_of,
 )
 from crescando.protocol.requests import REQUEST_BYTES_MAX
+from crescando.registry import Choice
 from crescando.roles.client.core import Client
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.limits import ClientLimits
-from crescando.routing.control import Join, encode_message
-from crescando.routing.ecast.application import Application
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.transport.addresses import parse_address
 from crescando.transport.credentials import FileCredentials
 from crescando.transport.handshake import Address
 from crescando.transport.identity import SCHEME
-from crescando.transport.sockets import SocketTransport
 from crescando.types import KeyRange, ProcessId
 
 logger = logging.getLogger(__name__)
@@ -94,6 +92,8 @@ class RemoteCluster(Administration):
         Timeout for discovering the cluster, in seconds.
     timeout_s : float
         Default timeout of administrative requests, in seconds.
+    transport : str or callable
+        The cluster's transport plug-in.
 
     Raises
     ------
@@ -108,6 +108,7 @@ class RemoteCluster(Administration):
         *,
         connect_s: float = CONNECT_S,
         timeout_s: float = TIMEOUT_S_DEFAULT,
+        transport: Choice = "tls",
     ) -> None:
         super().__init__(self.connect, timeout_s=timeout_s)
         self.on_shutdown: Callable[[], object] | None = None
@@ -120,7 +121,7 @@ class RemoteCluster(Administration):
         self._hosted: list[ProcessStatus] = []
         self._silent: set[str] = set()
         self._refreshing: asyncio.Task[bool] | None = None
-        self._search: asyncio.Task[Rubberband | None] | None = None
+        self._search: asyncio.Task[StoreConfig | None] | None = None
         clients = [each for each in credentials.certificate.identities if each.role == "client"]
         if len(clients) != 1:
             raise CredentialsError(
@@ -130,24 +131,30 @@ class RemoteCluster(Administration):
         self.name, _, self._node = clients[0]
         self._credentials = credentials
         self._loop = LoopThread("crescando-client", new_event_loop())
-        self._transport = self._loop.call(lambda: self._make_transport(credentials))
+        try:
+            self._transport = self._loop.call(
+                lambda: make_client_transport(
+                    transport, self._loop.loop, self._locate, self.name, credentials
+                )
+            )
+        except BaseException:
+            self._loop.stop(1.0)
+            raise
         self._asking = Asking(Asker(self._next_process()), self._transport, self._loop)
         self._loop.call(self._asking.start)
         try:
             self._described = self._run(self._find(connect_s)).result()
+            # Fails here if this process lacks a plug-in that the Config needs.
+            decode_config(self._described.config)
             self.default = self.connect("default")
         except BaseException:
             self.shutdown(1.0)
             raise
 
-    def _make_transport(self, credentials: FileCredentials) -> SocketTransport:
-        return SocketTransport(
-            self._loop.loop,
-            codec=(wire.encode, wire.decoder_for),
-            locate=self._locate,
-            cluster=self.name,
-            credentials=credentials,
-        )
+    @property
+    def components(self) -> Components:
+        """The plug-ins that the cluster reports."""
+        return Components(**{each.kind: each for each in self._described.plugins})
 
     def _next_process(self) -> ProcessId:
         # Many programs may use one certificate; nobody counts their processes.
@@ -248,22 +255,14 @@ class RemoteCluster(Administration):
 
     def _make_core(self, kind: type[C]) -> C:
         me, described = self._next_process(), self._described
-        config = Rubberband.decode(described.config)
-        return kind(
-            me,
-            multicast=Application(me, described.routers),
-            storages=tuple(sorted(config.storages)),
-            join=encode_message(Join(me)),
-            config_type=Rubberband,
-            supers=tuple(sorted(config.supers)),
-            limits=ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX),
-        )
+        limits = ClientLimits(request_bytes=described.request_bytes or REQUEST_BYTES_MAX)
+        return make_client(kind, me, decode_config(described.config), described.routers, limits)
 
-    def _discover(self) -> asyncio.Task[Rubberband | None]:
+    def _discover(self) -> asyncio.Task[StoreConfig | None]:
         """Look for a working router; all sessions share one search."""
 
-        async def search() -> Rubberband | None:
-            return Rubberband.decode(self._described.config) if await self._refresh() else None
+        async def search() -> StoreConfig | None:
+            return decode_config(self._described.config) if await self._refresh() else None
 
         if self._search is None or self._search.done():
             self._search = self._loop.loop.create_task(search())
@@ -396,7 +395,7 @@ class RemoteCluster(Administration):
                 raise DeadlineError(f"the router group did not change within {timeout_s:.1f} s{why}")
             time.sleep(LOOK_AGAIN_S)
 
-    def config(self, timeout_s: float = CONNECT_S) -> Rubberband:
+    def config(self, timeout_s: float = CONNECT_S) -> StoreConfig:
         """Return the current routing configuration."""
         _, config = self._questions.layout(timeout_s)
         return config
@@ -479,6 +478,7 @@ def connect(
     *,
     tls: Path | str,
     client: str = "app",
+    transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Store[RemoteCluster]:
@@ -494,6 +494,8 @@ def connect(
         directory. Changing the cluster requires a certificate issued with ``--admin``.
     client : str
         The client name, if ``tls`` is a directory.
+    transport : str or callable
+        The cluster's transport plug-in, with the same options. The cluster reports its other components.
     connect_s : float
         Timeout for discovering the cluster, in seconds.
     timeout_s : float
@@ -509,6 +511,8 @@ def connect(
     ------
     SpecError
         If the URL is invalid.
+    PluginError
+        If a plug-in that clients need is missing here or has another version.
     CredentialsError
         If the certificate cannot be used.
     SessionRefusedError
@@ -520,6 +524,7 @@ def connect(
     cluster = RemoteCluster(
         entries,
         client_credentials(tls, client),
+        transport=transport,
         connect_s=checked_timeout(connect_s, CONNECT_S),
         timeout_s=checked_timeout(timeout_s, TIMEOUT_S_DEFAULT),
     )
@@ -540,11 +545,14 @@ async def connect_async(
     *,
     tls: Path | str,
     client: str = "app",
+    transport: Choice = "tls",
     connect_s: float = CONNECT_S,
     timeout_s: float = TIMEOUT_S_DEFAULT,
 ) -> Store[RemoteCluster]:
     """Connect to a running cluster without blocking the event loop; see `connect`."""
-    opening = partial(connect, url, tls=tls, client=client, connect_s=connect_s, timeout_s=timeout_s)
+    opening = partial(
+        connect, url, tls=tls, client=client, transport=transport, connect_s=connect_s, timeout_s=timeout_s
+    )
     return await asyncio.to_thread(opening)
 
 

@@ -20,7 +20,7 @@ from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Super
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
@@ -41,7 +41,7 @@ class Standbys:
     loop : LoopThread
     routers : RouterGroup
     make_engine : callable
-        Gives what a storage process keeps its rows in.
+        Returns an empty engine for the named node.
     """
 
     def __init__(
@@ -50,7 +50,7 @@ class Standbys:
         assembly: Assembly,
         loop: LoopThread,
         routers: RouterGroup,
-        make_engine: Callable[[], Engine],
+        make_engine: Callable[[str], Engine],
         stored: LocalStore | None = None,
     ) -> None:
         self._processes = processes
@@ -63,10 +63,10 @@ class Standbys:
     def start(self, me: ProcessId) -> None:
         """Start a process: one of the first, or one that joins. Called in the loop's thread."""
         routers = self._routers.present()
-        core: Storage | Super[Rubberband]
+        core: Storage | Super[StoreConfig]
         engine: Engine | None = None
         if me.role == "storage":
-            engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(), None)
+            engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(me.node), None)
             core = self._assembly.storage(me, routers, journal)
             # A ring member begins with its share, whoever joins with nothing.
             engine.set_arcs(self._assembly.config.owned_arcs(me))

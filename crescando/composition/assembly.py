@@ -1,24 +1,20 @@
-"""The composition root's parts list: a spec becomes process cores, here and nowhere else.
-
-The embedded cluster, the simulator and, later, the launcher build their
-processes through this module, so that all of them run the same cores.
-"""
+"""Build the process cores of a cluster, alike for embedded stores, nodes and the simulator."""
 
 from __future__ import annotations
 
 import random
 from collections.abc import Callable
 from dataclasses import dataclass, replace
+from typing import Any
 
+from crescando.composition.components import Components, MulticastFactory, make_client
 from crescando.consensus.base import AtomicBroadcast
-from crescando.consensus.multipaxos.replica import Replica
+from crescando.consensus.plugin import ConsensusContext
 from crescando.consensus.quorum import Membership
 from crescando.roles.client.core import Client
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.persistence import Journal
 from crescando.roles.supervisor.core import Super
-from crescando.routing.base import Multicast
-from crescando.routing.control import Join, encode_message
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import Batch
@@ -27,11 +23,11 @@ from crescando.routing.rubberband.balancing import RingBalancer
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.healing import RingHealer
 from crescando.routing.rubberband.history import happenings_of
+from crescando.routing.store import StoreConfig, unsupported
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId
 
-MulticastFactory = Callable[[ProcessId, tuple[ProcessId, ...]], Multicast]
-RouterFactory = Callable[..., Router[Rubberband]]
+RouterFactory = Callable[..., Router[Any]]
 BroadcastFactory = Callable[[ProcessId, Membership, random.Random], AtomicBroadcast[Batch]]
 
 
@@ -65,11 +61,10 @@ class Assembly:
     Parameters
     ----------
     spec : ClusterSpec
-    config : Rubberband, optional
-        The configuration to begin with; evenly spread by default.
+    config : StoreConfig, optional
+        The configuration to begin with; the routing plug-in founds one by default.
     multicast, broadcast : callable, optional
-        Other implementations of the two layers (plug-ins, or the same ones
-        with a recorder around them).
+        Replace the two layers, for example to record their traffic.
     learned : int
         The last consensus instance of recovered data.
     epoch : int
@@ -81,7 +76,7 @@ class Assembly:
         self,
         spec: ClusterSpec,
         *,
-        config: Rubberband | None = None,
+        config: StoreConfig | None = None,
         multicast: MulticastFactory | None = None,
         broadcast: BroadcastFactory | None = None,
         epoch: int = 0,
@@ -91,11 +86,12 @@ class Assembly:
         self.names = Names.of(spec)
         self.epoch = epoch
         self.learned = learned
-        self.config = config or Rubberband.genesis(
-            storages=self.names.storages, replication=spec.replication, supers=self.names.supers
-        )
+        self.components = Components.of(spec)
+        self.config = config or self.components.make_config(spec, self.names.storages, self.names.supers)
+        if spec.balancing.is_on and not isinstance(self.config, Rubberband):
+            raise unsupported(self.config, "balancing")
         self._multicast = multicast or Application
-        self._broadcast = broadcast or self._multipaxos
+        self._broadcast = broadcast or self._consensus
 
     def router(
         self,
@@ -104,7 +100,7 @@ class Assembly:
         make: RouterFactory = Router,
         *,
         routers: tuple[ProcessId, ...] = (),
-    ) -> Router[Rubberband]:
+    ) -> Router[Any]:
         """Give a router process's core.
 
         Parameters
@@ -135,44 +131,39 @@ class Assembly:
             me,
             multicast=self._multicast(me, routers or self.names.routers),
             config=self._first_config(me),
-            config_type=Rubberband,
+            config_type=type(self.config),
             limits=replace(self.spec.storage, lease_s=self.spec.super_.suspicion_s / 2),
             journal=journal,
+            labels=tuple(sorted(self.spec.labels.get(me.node, {}).items())),
         )
 
-    def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Rubberband]:
+    def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Any]:
         """Give a super process's core: of a first one, or of one that joins."""
+        ring: dict[str, Any] = {}
+        if isinstance(self.config, Rubberband):
+            ring = {"observe": happenings_of, "healer": RingHealer(), "balancer": RingBalancer()}
         return Super(
             me,
             multicast=self._multicast(me, routers or self.names.routers),
             config=self._first_config(me),
-            config_type=Rubberband,
-            observe=happenings_of,
-            healer=RingHealer(),
+            config_type=type(self.config),
             healing=self.spec.healing,
-            balancer=RingBalancer(),
             balancing=self.spec.balancing,
             timing=self.spec.super_,
+            **ring,
         )
 
-    def _first_config(self, me: ProcessId) -> Rubberband | None:
+    def _first_config(self, me: ProcessId) -> StoreConfig | None:
         """Give the configuration that a process begins with; whoever joins is told it by the order."""
         return self.config if self.config.is_member(me) else None
 
     def client(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Client:
         """Give a client process's core, which joins by its first message."""
-        return Client(
-            me,
-            multicast=self._multicast(me, routers or self.names.routers),
-            storages=self.names.storages,
-            join=encode_message(Join(me)),
-            config_type=Rubberband,
-            supers=self.names.supers,
-            limits=self.spec.client,
+        return make_client(
+            Client, me, self.config, routers or self.names.routers, self.spec.client, self._multicast
         )
 
-    def _multipaxos(
-        self, me: ProcessId, membership: Membership, rng: random.Random
-    ) -> AtomicBroadcast[Batch]:
+    def _consensus(self, me: ProcessId, membership: Membership, rng: random.Random) -> AtomicBroadcast[Batch]:
         learned = self.learned if me in membership.members else 0
-        return Replica(me, membership, self.spec.paxos, rng, epoch=self.epoch, learned=learned)
+        context = ConsensusContext(me, membership, rng, self.spec.paxos, self.epoch, learned)
+        return self.components.make_broadcast(context)

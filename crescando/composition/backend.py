@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar, cast
 
 from crescando.client.futures.batch import Batch, Failed
 from crescando.client.futures.pending import Pending
@@ -51,8 +51,8 @@ from crescando.routing.control import (
     encode_message,
 )
 from crescando.routing.ecast.messages import ConfigState
-from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import ConfigMessage
+from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.schema import TableSchema
@@ -254,13 +254,13 @@ class LoopBackend:
     def _ask_catalog(self, done: Future[Any], check: Check[Mapping[str, TableSchema]]) -> None:
         """Ask until the catalog shows what it must."""
 
-        def look(config: Rubberband, *, is_last: bool) -> bool:
+        def look(config: StoreConfig, *, is_last: bool) -> bool:
             self._set_catalog(config)
             return check(self._tables, is_last=is_last)
 
         self._ask_configuration(done, look)
 
-    def _set_catalog(self, config: Rubberband) -> None:
+    def _set_catalog(self, config: StoreConfig) -> None:
         # An unchanged schema keeps its identity, by which plans are cached.
         old = self._tables
         self._tables = {new.name: old[new.name] if self._is_current(new) else new for new in config.tables}
@@ -268,7 +268,7 @@ class LoopBackend:
     def _is_current(self, schema: TableSchema | None) -> bool:
         return schema is None or (known := self._tables.get(schema.name)) is schema or known == schema
 
-    def _ask_configuration(self, done: Future[Any], check: Check[Rubberband], attempt: int = 1) -> None:
+    def _ask_configuration(self, done: Future[Any], check: Check[StoreConfig], attempt: int = 1) -> None:
         """Ask until the configuration shows what it must: a router may still lag behind.
 
         After some attempts it is not the router that lags: things have moved on.
@@ -278,7 +278,7 @@ class LoopBackend:
             if completion.error is not None or not isinstance(completion.outcome, ConfigState):
                 fail(done, completion.error or ClosedError("no response was received"))
                 return
-            config = Rubberband.decode(completion.outcome.config)
+            config = decode_config(completion.outcome.config)
             if not check(config, is_last=attempt >= CATALOG_ATTEMPTS):
                 again_s = self._loop.agenda.now_s() + CATALOG_RETRY_S
                 self._loop.agenda.call_at(again_s, lambda: self._ask_configuration(done, check, attempt + 1))
@@ -297,7 +297,7 @@ class LoopBackend:
         done: Future[tuple[LoadId, bool]] = Future()
         loads: list[LoadId] = []
 
-        def known(config: Rubberband, *, is_last: bool) -> bool:
+        def known(config: StoreConfig, *, is_last: bool) -> bool:
             load = loads[-1]
             is_repeat = config.loads.is_repeat(begin.table, begin.job, begin.epoch)
             if is_repeat or config.loads.find(load) is not None:
@@ -338,18 +338,18 @@ class LoopBackend:
     def borders(self) -> tuple[int, ...]:
         """Give where arcs begin; see `Backend.borders`."""
         config = self.core.layout.config
-        return config.borders() if isinstance(config, Rubberband) else ()
+        return () if config is None else cast("StoreConfig", config).borders()
 
     # Administration.
 
-    def layout(self) -> Future[tuple[int, Rubberband]]:
+    def layout(self) -> Future[tuple[int, StoreConfig]]:
         """Ask the router that leads for the configuration, and the position it is of."""
-        done: Future[tuple[int, Rubberband]] = Future()
+        done: Future[tuple[int, StoreConfig]] = Future()
 
         def answered(completion: Completion) -> None:
             state = completion.outcome
             if isinstance(state, ConfigState):
-                resolve(done, (state.position, Rubberband.decode(state.config)))
+                resolve(done, (state.position, decode_config(state.config)))
             else:
                 fail(done, completion.error or ClosedError("no response was received"))
 

@@ -31,7 +31,7 @@ from crescando.errors import (
 from crescando.protocol.requests import LOAD_REPEAT, Alike, LoadBegin, LoadEnd, Request, SchemaChanged
 from crescando.roles.client.fenced import FencedClient
 from crescando.roles.client.tracking.records import Asked, Completion
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
 from crescando.transport.base import Transport
@@ -79,7 +79,7 @@ class ReconnectingBackend(LoopBackend):
     def __init__(
         self,
         make_core: Callable[[], FencedClient],
-        discover: Callable[[], asyncio.Future[Rubberband | None]],
+        discover: Callable[[], asyncio.Future[StoreConfig | None]],
         loop: LoopThread,
         transport: Transport,
         ended: Callable[[], None],
@@ -91,7 +91,7 @@ class ReconnectingBackend(LoopBackend):
         self._starting: _Control | None = None
         self._loads: dict[LoadId, bool] = {}
         """The loads that this session has used, and whether each had ended when it last rejoined."""
-        self._rejoined: Rubberband | None = None
+        self._rejoined: StoreConfig | None = None
         self._is_successor = self._is_ticking = self._is_searching = False
         self._absences = self._join_token = 0
         super().__init__(make_core(), loop, transport, ended)
@@ -272,7 +272,7 @@ class ReconnectingBackend(LoopBackend):
             self._discover().add_done_callback(self._on_discovered)
         self._pump.need_turn()
 
-    def _on_discovered(self, found: asyncio.Future[Rubberband | None]) -> None:
+    def _on_discovered(self, found: asyncio.Future[StoreConfig | None]) -> None:
         self._is_searching = False
         if found.cancelled() or not self._pump.is_running or (self._closed and not self._has_work()):
             return
@@ -301,7 +301,7 @@ class ReconnectingBackend(LoopBackend):
 
         def answered(completion: Completion) -> None:
             state = completion.outcome
-            config = None if state is None else Rubberband.decode(state.config)
+            config = None if state is None else decode_config(state.config)
             if config is None or not config.is_member(core.me):
                 self._loop.loop.call_later(pause_s, self._await_join, core, min(2 * pause_s, TICK_S))
                 return

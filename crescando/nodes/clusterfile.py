@@ -17,8 +17,9 @@ from pathlib import Path
 from typing import Any
 
 from crescando.composition.assembly import Names
-from crescando.errors import SpecError, nearest_name
-from crescando.spec import ClusterSpec
+from crescando.errors import PluginError, SpecError, nearest_name
+from crescando.registry import Choice, plugin
+from crescando.spec import COMPONENTS, ClusterSpec
 from crescando.transport.addresses import PORT_MAX, parse_address
 from crescando.transport.handshake import CLIENT_BYTES_MIN, SocketLimits
 from crescando.transport.identity import is_name
@@ -50,10 +51,10 @@ _PARTS = {
 
 _POLICIES = ("healing", "balancing", "durability")
 
-_CLUSTER = {
+_CLUSTER: dict[str, type] = {
     "name": str,
     "replication": int,
-    "engine": str,
+    **dict.fromkeys(COMPONENTS, str),
     "certificates": str,
     "restart": bool,
     "listen": str,
@@ -169,11 +170,11 @@ def read_cluster_file(path: Path | str) -> ClusterFile:
     try:
         return _made(path, tables)
     except SpecError as error:
-        raise SpecError(f"{path}: {error}") from error
+        raise (PluginError if isinstance(error, PluginError) else SpecError)(f"{path}: {error}") from error
 
 
 def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
-    known = ("cluster", *_KINDS, "addresses", "network", "monitoring", *_PARTS)
+    known = ("cluster", *_KINDS, "addresses", "network", "monitoring", "options", "labels", *_PARTS)
     for name, table in tables.items():
         if name not in known:
             raise SpecError(f"unknown table [{name}]{_or(name, known)}; valid tables are {', '.join(known)}")
@@ -201,11 +202,13 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         )
     if not cluster.get("data_dir") and ("data_dir" in cluster or tables.get("durability")):
         raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
+    seats = _seats(groups, spec, tables.get("addresses", {}))
+    _checked("labels", spec.labels, {seat.node: dict for seat in seats if seat.role == "storage"})
     return ClusterFile(
         path=path,
         name=name,
         spec=spec,
-        seats=_monitored(_seats(groups, spec, tables.get("addresses", {})), tables.get("monitoring", {})),
+        seats=_monitored(seats, tables.get("monitoring", {})),
         certificates=Path(cluster.get("certificates", "certs")),
         restart=cluster.get("restart", True),
         listen=cluster.get("listen", ""),
@@ -230,7 +233,7 @@ def _spec(
     cluster: Mapping[str, Any], groups: Mapping[str, Mapping[str, Any]], tables: Mapping[str, Any]
 ) -> ClusterSpec:
     defaults = {part: field for part, field in _PARTS.items() if part in tables}
-    parts = {}
+    parts: dict[str, Any] = _choices(cluster, tables.get("options", {}))
     for part, name in defaults.items():
         default = getattr(ClusterSpec(), name)
         given = _checked(part, tables[part], _types_of(default))
@@ -246,12 +249,25 @@ def _spec(
                 storages=groups["storages"].get("count", 4),
                 supers=groups["supers"].get("count", 3),
                 replication=cluster.get("replication", 3),
-                engine=cluster.get("engine", "scan"),
+                labels=tables.get("labels", {}),
                 scan_threads=groups["storages"].get("scan_threads", 1),
                 **parts,
             )
+        except PluginError:
+            raise
         except SpecError as error:
             raise SpecError(_in_the_file(str(error))) from error
+
+
+def _choices(cluster: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str, Choice]:
+    """Return the plug-ins that ``[cluster]`` names, with their ``[options]``."""
+    chosen = {kind: cluster[kind] for kind in COMPONENTS if kind in cluster}
+    for kind, given in _checked("options", options, dict.fromkeys(COMPONENTS, dict)).items():
+        if kind not in chosen:
+            raise SpecError(f"[options.{kind}] belongs to no plug-in; set cluster.{kind} to its name")
+        if given:
+            chosen[kind] = plugin(chosen[kind], **given)
+    return chosen
 
 
 def _in_the_file(text: str) -> str:

@@ -9,8 +9,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
+from crescando.composition.components import make_client_transport
 from crescando.nodes.address_book import AddressBook, places_of
-from crescando.protocol import codec as wire
 from crescando.protocol.discovery import (
     Asker,
     ChangeRouters,
@@ -23,8 +23,8 @@ from crescando.protocol.discovery import (
 )
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.pump import Pump
+from crescando.transport.base import NetworkTransport
 from crescando.transport.credentials import FileCredentials
-from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 
 if TYPE_CHECKING:
@@ -58,11 +58,11 @@ class Asking:
     Parameters
     ----------
     asker : Asker
-    transport : SocketTransport
+    transport : NetworkTransport
     loop : LoopThread
     """
 
-    def __init__(self, asker: Asker, transport: SocketTransport, loop: LoopThread) -> None:
+    def __init__(self, asker: Asker, transport: NetworkTransport, loop: LoopThread) -> None:
         self._asker = asker
         self._loop = loop
         self._pump = Pump(asker, transport, loop.agenda)
@@ -123,7 +123,7 @@ def describe_all(
         What each said of itself, or why it said nothing.
     """
 
-    async def ask_all(asking: Asking, transport: SocketTransport) -> dict[str, Heard | str]:
+    async def ask_all(asking: Asking, transport: NetworkTransport) -> dict[str, Heard | str]:
         wanted = list(nodes)
 
         async def hear(node: str) -> Heard | None:
@@ -142,7 +142,7 @@ def describe_all(
 
 
 def as_client(
-    file: ClusterFile, credentials: FileCredentials, work: Callable[[Asking, SocketTransport], Awaitable[T]]
+    file: ClusterFile, credentials: FileCredentials, work: Callable[[Asking, NetworkTransport], Awaitable[T]]
 ) -> T:
     """Run a coroutine that sends requests to the nodes of a cluster file, and return its result."""
     loop = LoopThread("crescando-asking", new_event_loop())
@@ -151,13 +151,7 @@ def as_client(
     book = AddressBook(places_of(file.seats))
 
     async def run() -> T:
-        transport = SocketTransport(
-            loop.loop,
-            codec=(wire.encode, wire.decoder_for),
-            locate=book.locate,
-            cluster=file.name,
-            credentials=credentials,
-        )
+        transport = make_client_transport(file.spec.transport, loop.loop, book.locate, file.name, credentials)
         asking = Asking(Asker(me), transport, loop)
         asking.start()
         try:

@@ -24,6 +24,7 @@ from typing import Any
 
 import msgspec
 
+from crescando.composition.components import Components
 from crescando.errors import CrescandoError, DeadlineError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for
@@ -147,7 +148,7 @@ class Launcher:
 
     def _warm(self) -> None:
         """Have the kernels compiled once, if they are not; nobody waits for it."""
-        command = compiling() if self.file.spec.engine == "scan" else None
+        command = compiling() if Components.of(self.file.spec).uses_kernels else None
         if command is not None:
             self._say("compiling the kernels in the background; scans are slower until this finishes")
             self._compiler = subprocess.Popen(  # Our own module.
@@ -274,7 +275,7 @@ class Launcher:
                     self._say(f"{node} cannot be restarted yet: {error}")
                     again.at_s = time.monotonic() + RESTART_S_MAX
                 else:
-                    self._say(f"{node} restarted as incarnation {self._incarnations[node]}")
+                    self._say(f"{node} restarted")
         return len(self._children) > n_before
 
     def _last_words(self, child: _Child) -> str:

@@ -1,4 +1,4 @@
-"""A node: one operating-system process that runs one process of a cluster over TLS.
+"""A node: one operating-system process that runs one process of a cluster.
 
 Rules of the file: a node listens before its process begins, and answers for it
 from then on (`protocol.discovery`). A first life begins with the cluster; a later
@@ -35,17 +35,15 @@ from crescando.nodes.readiness import readiness_of
 from crescando.nodes.rescue import Rescue
 from crescando.nodes.startup import DurableStartup, Start
 from crescando.process import ProcessCore
-from crescando.protocol import codec as wire
 from crescando.protocol.discovery import NOBODY_LEADS, ChangeRouters, Described, Describer, node_of
 from crescando.roles.storage.core import Storage
 from crescando.runtime.loop import LoopThread, new_event_loop
 from crescando.runtime.metering import Meter
 from crescando.runtime.scan_threads import ScanThreads, Team
-from crescando.spec import ENGINES
+from crescando.transport.base import NetworkTransport
 from crescando.transport.causes import words_of
 from crescando.transport.credentials import Credentials
 from crescando.transport.handshake import Address
-from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 from crescando.warming import warm_kernels
 
@@ -111,13 +109,20 @@ class Node:
         self._stamp = _stamp_of(file)
         self._book = AddressBook(places_of(file.seats))
         self._assembly = Assembly(file.spec)
+        self._components = self._assembly.components
         self._scanner: ScanThreads | None = None
         self._team: Team | None = None
         self._startup = DurableStartup(file, seat, self._restart) if file.data_dir else None
         self._restart_reason = ""
         self._is_stopping = False
         self._loop = LoopThread(f"crescando-{seat.node}", new_event_loop())
-        self._transport = self._loop.call(lambda: self._make_transport(credentials))
+        try:
+            self._transport = self._loop.call(lambda: self._make_transport(credentials))
+        except BaseException:
+            self._loop.stop(1.0)
+            if self._startup is not None:
+                self._startup.close()
+            raise
         describer = Describer(node_of(seat.node), self.describe, self._change_routers)
         self._asking = Asking(describer, self._transport, self._loop)
         self._rescue = Rescue(
@@ -136,14 +141,9 @@ class Node:
         self._beginning: Future[None] = Future()
         self._begins: asyncio.Task[None] | None = None
 
-    def _make_transport(self, credentials: Credentials) -> SocketTransport:
-        return SocketTransport(
-            self._loop.loop,
-            codec=(wire.encode, wire.decoder_for),
-            locate=self._locate,
-            cluster=self.file.name,
-            limits=self.file.network,
-            credentials=credentials,
+    def _make_transport(self, credentials: Credentials) -> NetworkTransport:
+        return self._components.make_transport(
+            self._loop.loop, self._locate, self.file.name, credentials, limits=self.file.network
         )
 
     # The life of a node.
@@ -177,7 +177,7 @@ class Node:
         """Start the process when it may."""
         self._begins = asyncio.current_task()
         start = start or Start(self.me, self._assembly)
-        if self.me.role == "storage" and self.file.spec.engine == "scan":
+        if self.me.role == "storage" and self._components.uses_kernels:
             warm_kernels(compiles=self._compiles)
         if self._startup is not None:
             start = await self._startup.run(self._asking, self._make_engine)
@@ -212,7 +212,7 @@ class Node:
 
     def _make_engine(self) -> Engine:
         self._team = self._team or Team(self.file.spec.scan_threads)
-        return ENGINES[self.file.spec.engine](self._team)
+        return self._components.make_engine(self._team, self.me.node, durable=self._startup is not None)
 
     def _restart(self, reason: str) -> None:
         self._restart_reason = reason
@@ -411,7 +411,12 @@ class Node:
         routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
         request_bytes = self.file.network.request_bytes
         described = describe_processes(self._processes, routers, self._book.places(), request_bytes)
-        return replace(described, readiness=self.readiness(), is_stopping=self._is_stopping)
+        return replace(
+            described,
+            readiness=self.readiness(),
+            is_stopping=self._is_stopping,
+            plugins=self._components.plugins,
+        )
 
 
 class _Patience:

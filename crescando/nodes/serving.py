@@ -11,6 +11,9 @@ import asyncio
 from collections.abc import Callable, Iterable
 from pathlib import Path
 
+from msgspec.structs import replace
+
+from crescando.composition.components import Components
 from crescando.composition.hosting import Processes
 from crescando.errors import CredentialsError, SpecError
 from crescando.nodes.inspection import describe_processes
@@ -18,10 +21,12 @@ from crescando.protocol import codec as wire
 from crescando.protocol.discovery import NODE, ChangeRouters, Described, Describer, Place, node_of
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
+from crescando.spec import ClusterSpec
 from crescando.transport.addresses import parse_address
+from crescando.transport.base import NetworkTransport
 from crescando.transport.credentials import FileCredentials
+from crescando.transport.handshake import SocketLimits
 from crescando.transport.joint import JointTransport
-from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 
 NAME = "store"
@@ -44,6 +49,8 @@ class Server:
     tls : path
         A file that names every process and ``node/store``; or the folder of an
         authority, which then issues one.
+    components : Components, optional
+        The store's plug-ins; the built-in ones by default.
 
     Attributes
     ----------
@@ -58,7 +65,10 @@ class Server:
         processes: Processes,
         routers: Callable[[], tuple[ProcessId, ...]],
         tls: Path | str,
+        components: Components | None = None,
     ) -> None:
+        self._components = components or Components.of(ClusterSpec())
+        self._encode, self._decoder = self._components.codec
         self._loop = loop
         self._near = transport
         self._processes = processes
@@ -67,7 +77,7 @@ class Server:
         self._credentials = self._credentials_for(loop.call(lambda: tuple(processes)))
         self.cluster = next(iter(self._credentials.certificate.identities)).cluster
         self._address = ("", 0)
-        self._far: SocketTransport | None = None
+        self._far: NetworkTransport | None = None
         self._pump: Pump | None = None
 
     def start(self, address: str) -> str:
@@ -83,14 +93,14 @@ class Server:
         host, port = parse_address(address, "the listen address", may_be_free=True)
 
         async def begin() -> None:
-            far = self._far = SocketTransport(
+            far = self._far = self._components.make_transport(
                 self._loop.loop,
-                codec=(wire.encode, self._decoder_for),
-                locate=lambda _: None,
-                cluster=self.cluster,
-                credentials=self._credentials,
+                lambda _: None,
+                self.cluster,
+                self._credentials,
+                codec=(self._encode, self._decoder_for),
             )
-            self._address = _as_pair(await far.listen((host, port)))
+            self._address = await far.listen((host, port))
             self._near.join(far, self._admit)
             describer = Describer(node_of(NAME), self._describe, self._change_routers)
             self._pump = Pump(describer, far, self._loop.agenda)
@@ -115,7 +125,7 @@ class Server:
 
     def _decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str) -> wire.Decode | None:
         """Have nobody outside taken for a client inside, which has a name and no certificate."""
-        return None if self._near.is_inside(sender) else wire.decoder_for(sender, receiver, denial)
+        return None if self._near.is_inside(sender) else self._decoder(sender, receiver, denial)
 
     def _change_routers(self, wish: ChangeRouters) -> str:
         return self._processes.change_routers(add=wish.add, remove=wish.remove)
@@ -123,8 +133,8 @@ class Server:
     def _describe(self) -> Described:
         known = {(process.role, process.node) for process in self._processes}
         places = [Place(role, node, *self._address) for role, node in sorted(known | {(NODE, NAME)})]
-        assert self._far is not None
-        return describe_processes(self._processes, self._routers(), places, self._far.limits.request_bytes)
+        described = describe_processes(self._processes, self._routers(), places, SocketLimits().request_bytes)
+        return replace(described, plugins=self._components.plugins)
 
     # The certificate.
 
@@ -146,8 +156,3 @@ class Server:
         if self._credentials.certificate.fault_of(self.cluster, process) and self._tls.is_dir():
             self._issue((*self._processes, process))
             self._credentials.refresh()
-
-
-def _as_pair(address: tuple[str, int] | str) -> tuple[str, int]:
-    assert not isinstance(address, str)
-    return address

@@ -15,6 +15,7 @@ from typing import Any
 import msgspec
 
 from crescando.process import Output
+from crescando.registry import Plugin
 from crescando.types import Number, ProcessId
 
 NODE = "node"
@@ -64,7 +65,7 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     `config` is the newest configuration that a router of the node has learned,
     empty without one. `now_s` is the calendar's clock. `request_bytes` is how long one
     request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
-    if it is not; `is_stopping` is set once it has been signalled to stop.
+    if it is not; `is_stopping` is set once it has been signalled to stop. `plugins` are its components.
     """
 
     version: str
@@ -77,6 +78,7 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     request_bytes: int = 0
     readiness: str = ""
     is_stopping: bool = False
+    plugins: tuple[Plugin, ...] = ()
 
 
 NOBODY_LEADS = "no router leads"

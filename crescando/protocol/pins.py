@@ -151,6 +151,8 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
     tables : tuple of TableSchema
     rows, sizes : tuple of tuple of int
         How many rows each table has, arc by arc, and about how many bytes.
+    absent : tuple of int
+        The ids of the pinned tables that the routing Config stores elsewhere.
     """
 
     position: int
@@ -158,6 +160,7 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
     tables: tuple[TableSchema, ...]
     rows: tuple[tuple[int, ...], ...]
     sizes: tuple[tuple[int, ...], ...]
+    absent: tuple[int, ...] = ()
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, tag="hold"):

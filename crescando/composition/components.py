@@ -1,0 +1,171 @@
+"""The implementations that a cluster is made of. No other module selects one."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable
+from dataclasses import dataclass
+from typing import Any, TypeVar
+
+from crescando.consensus.base import AtomicBroadcast
+from crescando.consensus.plugin import ConsensusContext, create_member
+from crescando.engine.base import Engine
+from crescando.engine.parallel import Workers
+from crescando.engine.plugin import create_engine
+from crescando.errors import PluginError
+from crescando.protocol import codec as wire
+from crescando.registry import Choice, Plugin, select
+from crescando.roles.client.core import Client
+from crescando.roles.limits import ClientLimits
+from crescando.routing.base import Multicast
+from crescando.routing.control import Join, encode_message
+from crescando.routing.ecast.application import Application
+from crescando.routing.store import Founding, StoreConfig
+from crescando.runtime.loop import LoopThread
+from crescando.spec import COMPONENTS, ClusterSpec
+from crescando.transport.base import Codec, NetworkTransport, Transport
+from crescando.transport.credentials import Credentials
+from crescando.transport.handshake import CLUSTER, Locate, SocketLimits
+from crescando.transport.inprocess import InProcessHub
+from crescando.transport.network import NetworkContext
+from crescando.types import ProcessId
+
+C = TypeVar("C", bound=Client)
+
+MulticastFactory = Callable[[ProcessId, tuple[ProcessId, ...]], Multicast]
+
+LISTEN_S = 10.0
+
+_NO_PLACEMENT = Plugin("placement", "none", "1")
+"""The handshake compares only the kinds that both sides name, so absence needs a name."""
+
+
+@dataclass(frozen=True, slots=True)
+class Components:
+    """The plug-ins of one cluster, with their versions and options. Each is imported on first use."""
+
+    transport: Plugin
+    consensus: Plugin
+    routing: Plugin
+    engine: Plugin
+    placement: Plugin | None = None
+
+    @classmethod
+    def of(cls, spec: ClusterSpec) -> Components:
+        """Resolve the choices in a spec."""
+        return cls(**{kind: select(kind, choice) for kind, choice in spec.choices().items()})
+
+    @property
+    def plugins(self) -> tuple[Plugin, ...]:
+        """The selected plug-ins."""
+        return tuple(each for kind in COMPONENTS if (each := getattr(self, kind)) is not None)
+
+    @property
+    def uses_kernels(self) -> bool:
+        """Whether the engine needs the compiled scan kernels."""
+        return self.engine.name == "scan"
+
+    @property
+    def codec(self) -> Codec:
+        """The codec of the cluster's nodes, which includes the consensus plug-in's messages."""
+        return wire.encode, wire.decoder_for
+
+    def founding(
+        self, spec: ClusterSpec, storages: tuple[ProcessId, ...], supers: tuple[ProcessId, ...]
+    ) -> Founding:
+        """Return the argument of the routing plug-in's ``found``."""
+        return Founding(self.routing, storages, supers, spec.replication, spec.labels, self.placement)
+
+    def make_config(
+        self, spec: ClusterSpec, storages: tuple[ProcessId, ...], supers: tuple[ProcessId, ...]
+    ) -> StoreConfig:
+        """Return the first Config of a cluster."""
+        config: StoreConfig = self.routing.call(self.founding(spec, storages, supers), method="found")
+        if missing := [name for name in dir(StoreConfig) if name[0] != "_" and not hasattr(config, name)]:
+            raise PluginError(
+                f"{self.routing} returned a {type(config).__name__} that lacks {', '.join(missing)}; "
+                "subclass crescando.routing.BaseConfig"
+            )
+        return config
+
+    def make_broadcast(self, context: ConsensusContext) -> AtomicBroadcast[Any]:
+        """Return one router's member of the consensus group."""
+        return create_member(self.consensus, context)
+
+    def make_engine(self, workers: Workers, node: str = "s1", *, durable: bool = False) -> Engine:
+        """Return an empty engine for a storage node."""
+        return create_engine(self.engine, workers, node, durable=durable)
+
+    def make_transport(
+        self,
+        loop: asyncio.AbstractEventLoop,
+        locate: Locate,
+        cluster: str = CLUSTER,
+        credentials: Credentials | None = None,
+        *,
+        limits: SocketLimits | None = None,
+        codec: Codec | None = None,
+    ) -> NetworkTransport:
+        """Return the transport of a node or server. Call it in the loop's thread."""
+        compared = self.plugins if self.placement else (*self.plugins, _NO_PLACEMENT)
+        context = NetworkContext(
+            loop, codec or self.codec, locate, cluster, limits or SocketLimits(), credentials, compared
+        )
+        return _transport(self.transport, context)
+
+    def make_embedded_transport(self, loop: LoopThread) -> Transport:
+        """Return the transport among an embedded store's processes; the default uses no sockets."""
+        if self.transport == select("transport", "tls"):
+            return InProcessHub(loop.agenda)
+
+        async def listen() -> Transport:
+            address = None
+            transport = self.make_transport(loop.loop, lambda _: address)
+            try:
+                address = await asyncio.wait_for(transport.listen(("127.0.0.1", 0)), LISTEN_S)
+            except Exception as error:
+                transport.close()
+                raise PluginError(f"{self.transport} cannot listen: {error!r}") from error
+            return transport
+
+        return asyncio.run_coroutine_threadsafe(listen(), loop.loop).result()
+
+
+def make_client_transport(
+    choice: Choice, loop: asyncio.AbstractEventLoop, locate: Locate, cluster: str, credentials: Credentials
+) -> NetworkTransport:
+    """Return a remote client's transport, through which it learns the other components."""
+    plugin = select("transport", choice)
+    codec = wire.encode, wire.decoder_for
+    return _transport(
+        plugin, NetworkContext(loop, codec, locate, cluster, SocketLimits(), credentials, (plugin,))
+    )
+
+
+def _transport(plugin: Plugin, context: NetworkContext) -> NetworkTransport:
+    transport = plugin.call(context)
+    if not isinstance(transport, NetworkTransport):
+        raise PluginError(
+            f"{plugin} returned a {type(transport).__name__}; subclass crescando.transport.NetworkTransport"
+        )
+    return transport
+
+
+def make_client(
+    kind: type[C],
+    me: ProcessId,
+    config: StoreConfig,
+    routers: tuple[ProcessId, ...],
+    limits: ClientLimits,
+    multicast: MulticastFactory = Application,
+) -> C:
+    """Return the core of a client, which joins with its first message."""
+    return kind(
+        me,
+        multicast=multicast(me, routers),
+        storages=tuple(sorted(config.storages)),
+        join=encode_message(Join(me)),
+        config_type=type(config),
+        supers=tuple(sorted(config.supers)),
+        limits=limits,
+    )
