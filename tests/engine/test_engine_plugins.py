@@ -44,8 +44,7 @@ def test_missing_capabilities_are_named_and_stop_no_process():
             store.pin("t")
         with pytest.raises(CrescandoError, match="Minimal' lacks the bulk load capability"):
             load(store)
-        with pytest.raises(CrescandoError, match="Minimal' lacks explain"):
-            table.explain("v = 1")
+        assert "Minimal' lacks explain" in str(table.explain("v = 1")[0])
         standby = store.cluster.start_storage(timeout_s=60)
         with pytest.raises(CrescandoError, match="Minimal' lacks the migration capability"):
             store.cluster.expand(standby).result(60)

@@ -103,12 +103,13 @@ class _Server:
     @contextmanager
     def _connection(self) -> Iterator[Client]:
         with self._lock:
-            if self._client is None:
+            client = self._client
+            if client is None:
                 raise ConnectionError(f"{self} is not connected; restart this storage node")
             try:
-                yield self._client
+                yield client
             except (OSError, MemcacheError) as error:
-                self._client.close()
+                client.close()
                 self._client = None
                 raise ConnectionError(
                     f"{self} failed with {error!r}; restart it with enough memory, then this storage node"

@@ -9,6 +9,7 @@ import time
 from contextlib import closing
 
 import pytest
+from crescando_memcached import MemcachedEngine
 from pymemcache.client.base import Client
 
 import crescando
@@ -113,17 +114,21 @@ def test_flights_embedded_through_moves(start):
         store.cluster.contract("storage/s1").result(60)
         assert contents(table) == rows
         wait_until(lambda: [each.n_items() for each in servers] == [0, len(rows), len(rows)])
-    gc.collect()
-    wait_until(lambda: not any(each.n_items() for each in servers))
+
+    def is_freed():
+        gc.collect()
+        return not any(each.n_items() for each in servers)
+
+    wait_until(is_freed)
 
 
 def test_flights_as_processes(start, tmp_path):
     server = start()
     settings = f"""
+        routers.count = 1
+        storages.count = 1
+        supers.count = 1
         [cluster]
-        routers = 1
-        storages = 1
-        supers = 1
         replication = 1
         engine = "memcached"
         [options.engine]
@@ -151,6 +156,17 @@ def test_a_failed_server_is_replaced_without_a_wrong_answer(start, fault, caplog
         assert servers[0].address in caplog.text
         servers[1].kill()
         assert contents(table) == ROWS[:150]
+
+
+def test_a_dead_server_is_named_and_closing_does_not_raise(start):
+    server = start()
+    subject = MemcachedEngine(None, {"s1": server.address})
+    subject.open("s1")
+    subject._server.put({0: b"row"})
+    server.kill()
+    subject.close()
+    with pytest.raises(ConnectionError, match=f"{server.address} is not connected"):
+        subject._server.get([0])
 
 
 def test_a_full_server_stops_its_node_only(start, caplog):

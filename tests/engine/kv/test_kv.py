@@ -32,6 +32,7 @@ from crescando.errors import InvariantError
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 from tests.engine.differential import Layout, Play, Shares, split
+from tests.engine.plugged import DictStore
 from tests.engine.reports import reports
 from tests.engine.workbench import CLIENT, Bench, apply, par
 from tests.engine.workbench import table as declare
@@ -42,7 +43,7 @@ BATCHES_PER_SEED = 12
 
 def on_dictionaries(layout: Layout) -> Layout:
     """Give a layout of the same arcs and owners on dictionary engines; its tables are empty."""
-    engines = [KvEngine() for _ in layout.engines]
+    engines = [KvEngine(DictStore() if n % 2 else None) for n in range(len(layout.engines))]
     for engine, arcs in zip(engines, layout.arcs_of, strict=True):
         engine.set_arcs(arcs)
     kept: list[Any] = engines

@@ -49,5 +49,5 @@ def held_by_storages(store: crescando.Store) -> list[dict[str, int]]:
 
 
 def test_an_unknown_engine_is_refused_by_its_name() -> None:
-    with pytest.raises(SpecError, match="kv, scan"):
-        ClusterSpec(engine="memcached")
+    with pytest.raises(SpecError, match=r"no-such-engine.*kv, .*scan"):
+        ClusterSpec(engine="no-such-engine")
