@@ -170,7 +170,7 @@ def found_config(
     """Return a plug-in's first Config for the given storage nodes and one supervisor, for use in tests."""
     plugin = select("routing", routing)
     storages = tuple(ProcessId("storage", node) for node in nodes)
-    founding = Founding(plugin, storages, (ProcessId("super", "w1"),), min(2, len(nodes)), labels or {})
+    founding = Founding(plugin, storages, (ProcessId("super", "u1"),), min(2, len(nodes)), labels or {})
     config: StoreConfig = plugin.call(founding, method="found")
     return config
 

@@ -13,7 +13,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property
+from functools import cache, cached_property
 from typing import Any, Literal, NamedTuple, Self, TypeVar
 
 import msgspec
@@ -154,7 +154,7 @@ class _State(msgspec.Struct, frozen=True, array_like=True):
     labels: dict[str, dict[str, str]]
     membership: Membership
     catalog: Catalog = EMPTY_CATALOG
-    tables: dict[int, _Table] = {}
+    tables: tuple[tuple[int, _Table], ...] = ()
     loads: Loads = NO_LOADS
     headroom: Headroom = NO_SHORTAGE
     retired: frozenset[str] = frozenset()
@@ -240,9 +240,13 @@ class TableConfig:
 
     # Placement. Every founder owns the whole key space; tables that it does not store stay empty there.
 
+    @cached_property
+    def _tables(self) -> dict[int, _Table]:
+        return dict(self._state.tables)
+
     def replicas(self, table: int) -> tuple[ProcessId, ...]:
         """Return the live holders of a table."""
-        known = self._state.tables.get(table)
+        known = self._tables.get(table)
         return () if known is None else tuple(each for each in known.holders if each in self.storages)
 
     def stores(self, process: ProcessId, table: int) -> bool:
@@ -250,7 +254,7 @@ class TableConfig:
 
     def replica_sets(self) -> tuple[ReplicaSet, ...]:
         return tuple(
-            ReplicaSet(FULL_RING, self.replicas(each.id), len(self._state.tables[each.id].holders), each.name)
+            ReplicaSet(FULL_RING, self.replicas(each.id), len(self._tables[each.id].holders), each.name)
             for each in self.tables
         )
 
@@ -276,7 +280,7 @@ class TableConfig:
         # The engine reports dropped tables, so that the client rebinds the transaction.
         known = [each for each in map(self.catalog.by_id, dict.fromkeys(tables)) if each is not None]
         for schema in known:
-            table = self._state.tables[schema.id]
+            table = self._tables[schema.id]
             if isinstance(table.write, str):
                 return table.write
             if self.replicas(schema.id) != self.replicas(known[0].id):
@@ -288,7 +292,7 @@ class TableConfig:
 
     def confirmation(self, table: int) -> ConfirmHolders:
         """Return the message that every storage process submits for a new table."""
-        return ConfirmHolders(table, self._state.tables[table].holders)
+        return ConfirmHolders(table, self._tables[table].holders)
 
     # Data messages.
 
@@ -327,7 +331,7 @@ class TableConfig:
             return [{}]
         if sender.role != "client":
             return [Refusal(f"{sender} is not a client; only clients can read and write")]
-        known = self._state.tables.get(table)
+        known = self._tables.get(table)
         if known is None:
             return [self.catalog.missing(table)]
         targets = known.read if is_read else known.write
@@ -394,7 +398,7 @@ class TableConfig:
                 return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
             case DropTable() | AddColumn() | DropColumn():
                 catalog = self.catalog.after(body)
-                tables = {each.id: state.tables[each.id] for each in catalog.tables}
+                tables = {each.id: self._tables[each.id] for each in catalog.tables}
                 loads = self.loads.without_tables(catalog.tables)
                 # A pending process may have lost its last table.
                 return self._with(catalog=catalog, tables=tables, loads=loads)._settled(members)
@@ -406,8 +410,8 @@ class TableConfig:
                 return self._with(headroom=state.headroom.after(sender, body))
             case Pin(pinned):
                 for table in pinned:
-                    if is_strict and state.tables[table].fault:
-                        raise Refusal(state.tables[table].fault)
+                    if is_strict and self._tables[table].fault:
+                        raise Refusal(self._tables[table].fault)
                 return self
             case Sync() | Denied() | Ready() | DropChange():
                 return self
@@ -419,11 +423,13 @@ class TableConfig:
                 self.loads.check_held(body, route)
         return self._with(loads=self.loads.after(body, LoadId(sender, message.number)))
 
-    def _with(self, **changes: Any) -> Self:
+    def _with(self, tables: Mapping[int, _Table] | None = None, **changes: Any) -> Self:
+        if tables is not None:
+            changes["tables"] = tuple(sorted(tables.items()))
         return replace(self, _state=msgspec.structs.replace(self._state, **changes))
 
     def _is_last_replica(self, process: ProcessId, members: Membership) -> bool:
-        groups = (self._state.founders, *(table.holders for table in self._state.tables.values()))
+        groups = (self._state.founders, *(table.holders for table in self._tables.values()))
         return any(members.storages.intersection(group) == {process} for group in groups)
 
     def _settled(self, members: Membership) -> Self:
@@ -444,7 +450,7 @@ class TableConfig:
             if is_strict:
                 raise
             table = _Table((), refusal.reason)
-        return self._with(tables=self._state.tables | {schema.id: table})._routed([schema], is_strict)
+        return self._with(tables=self._tables | {schema.id: table})._routed([schema], is_strict)
 
     def _confirmed(self, report: ConfirmHolders) -> Self:
         schema = self.catalog.by_id(report.table)
@@ -454,15 +460,15 @@ class TableConfig:
             f"{self.plugin} is not deterministic: processes chose different nodes for table "
             f"{schema.name!r}; drop the table, and test the plug-in with check_config"
         )
-        table = _Table(self._state.tables[schema.id].holders, fault)
-        return self._with(tables=self._state.tables | {schema.id: table})._routed([schema])
+        table = _Table(self._tables[schema.id].holders, fault)
+        return self._with(tables=self._tables | {schema.id: table})._routed([schema])
 
     def _commanded(self, command: Command, is_strict: bool) -> Self:
         saved = self._call("apply", lambda rules: _saved(rules.apply(command), self.rules_type))
         members = self.membership
         for node in self._call("suspects", lambda rules: _names(rules.suspects(command))):
             if node not in _nodes(members.storages):
-                raise _Fault(f"{self.plugin} suspects {node!r}, which is not a live storage node")
+                raise Refusal(f"{self.plugin} suspects {node!r}, which is not a live storage node")
             for process in sorted(each for each in members.storages if each.node == node):
                 if self._is_last_replica(process, members):
                     raise Refusal(f"{self.plugin} cannot expel {process}, which holds a last replica")
@@ -488,7 +494,7 @@ class TableConfig:
                     raise
                 return refusal.reason
 
-        tables = dict(self._state.tables)
+        tables = dict(self._tables)
         for schema in schemas:
             old = tables[schema.id]
             read, write = old.fault or outcome("read", schema), old.fault or outcome("write", schema)
@@ -515,11 +521,11 @@ class TableConfig:
     def _call(self, method: str, call: Callable[[BaseConfig], T]) -> T:
         """Call the plug-in repeatedly; errors and varying results become refusals that name it."""
 
-        rules = self.rules
+        rules = cache(lambda: self.rules)
 
         def attempt() -> T | Refusal:
             try:
-                return call(rules)
+                return call(rules())
             except Refusal as refusal:
                 return Refusal(f"{self.plugin}: {refusal.reason}")
             except Exception as error:  # noqa: BLE001  # A plug-in may raise anything.
@@ -531,7 +537,8 @@ class TableConfig:
                 f"{self.plugin} is not deterministic: equal calls of {method} gave different results"
             )
         if isinstance(first, Refusal):
-            raise first
+            # The reason becomes part of the encoding, which cannot hold lone surrogates.
+            raise type(first)(first.reason.encode(errors="backslashreplace").decode())
         return first
 
     # Encodings.
@@ -553,7 +560,7 @@ class TableConfig:
 
     def saved_state(self) -> bytes:
         """Return, as JSON, what `restored` needs in addition to the catalog and the jobs."""
-        tables = sorted(self._state.tables.items())
+        tables = self._state.tables
         holders = {key: _nodes(table.holders) for key, table in tables}
         faults = {key: table.fault for key, table in tables if table.fault}
         return msgspec.json.encode(_Saved(msgspec.Raw(self._state.rules), holders, faults))

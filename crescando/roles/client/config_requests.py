@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping
 
-from crescando.errors import RefusedError
+from crescando.errors import refusal_error
 from crescando.roles.client.tracking.records import Completion
 from crescando.routing.base import NotStable
 from crescando.routing.ecast.messages import ConfigState
@@ -48,7 +48,7 @@ class Configurations:
         completions = []
         for number in [known for known in self._tokens if known <= upto or known in excepted]:
             exception = excepted.get(number)
-            error = None if exception is None else RefusedError(exception.reason)
+            error = None if exception is None else refusal_error(exception.reason)
             completions.append(Completion(self._tokens.pop(number), is_stable=error is None, error=error))
         return completions
 

@@ -30,7 +30,7 @@ from __future__ import annotations
 
 import random
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -40,9 +40,11 @@ from msgspec.structs import replace
 
 from crescando.routing.base import Config, Refusal, VectorConfig
 from crescando.routing.batch import Message, submission
+from crescando.routing.control import Command
+from crescando.routing.tables import TableConfig
 from crescando.testing.conformance.decisions import Decision, Target, decide, target_of, told
 from crescando.testing.conformance.elsewhere import Walked, replay_elsewhere
-from crescando.testing.conformance.messages import Draw, draw_message
+from crescando.testing.conformance.messages import Draw, draw_message, including
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.testing.conformance.scopes import fault_of_scopes
 from crescando.types import MessageKind, ProcessId
@@ -52,6 +54,8 @@ MEMORY = 6
 
 TRIES = 3
 """A call is slow if it is so often too slow in a row: a paused machine is not the plug-in's fault."""
+
+_DEFECTS = {"is not deterministic": "determinism", "failed in": "refusal", "chose": "unknown process"}
 
 
 @dataclass(slots=True)
@@ -88,13 +92,15 @@ def check_config(
     steps: int = 80,
     limit_s: float = 0.05,
     elsewhere: bool = True,
+    tables: Sequence[str] = (),
+    commands: Sequence[Command] = (),
 ) -> ConfigReport:
     """Check a Config's invariants on random message sequences.
 
     Parameters
     ----------
     make_genesis : callable
-        Returns a new, equal initial Config on each call.
+        Returns a new, equal initial Config on each call; see `crescando.routing.found_config`.
     draw : callable, optional
         Returns a message, given a random generator, the current Config, a sender and the sender's
         next number. The default uses the messages of `crescando.routing.rubberband.messages`.
@@ -105,6 +111,10 @@ def check_config(
     elsewhere : bool
         Whether to repeat the sequences in a second Python process, which imports the plug-in's class
         by module and name.
+    tables : sequence of str
+        Tables that clients create in addition to ``t0``, ``t1`` and ``t2``.
+    commands : sequence of Command
+        Commands that clients send.
 
     Returns
     -------
@@ -118,6 +128,8 @@ def check_config(
         If the check is inconclusive because no data message was routed or the Config never changed,
         or if `elsewhere` is true and the class cannot be imported.
     """
+    if tables or commands:
+        draw = including(draw, tables, commands)
     report = ConfigReport()
     walks = []
     for seed in range(seeds):
@@ -133,7 +145,8 @@ def check_config(
             "messages the plug-in accepts"
         )
     if elsewhere:
-        replay_elsewhere(type(make_genesis()), walks)
+        first = make_genesis()
+        replay_elsewhere(first.rules_type if isinstance(first, TableConfig) else type(first), walks)
     return report
 
 
@@ -187,6 +200,7 @@ class _Walk:
             return  # Routers skip it.
         decision = self._decide(config, message)
         self._check_target(config, message, decision)
+        self._check_defects(config, decision)
         self._check_suspects(config, decision)
         self._check_again(config, message, decision)
         self._check_past()
@@ -299,6 +313,13 @@ class _Walk:
             raise self._broken(*fault)
         if message.kind is not MessageKind.CONFIG:
             self.report.routed += 1
+
+    def _check_defects(self, config: Any, decision: Decision) -> None:
+        """Report the defects that `TableConfig` turns into refusals to protect a store."""
+        if isinstance(config, TableConfig) and isinstance(decision.target, str):
+            for start, rule in _DEFECTS.items():
+                if decision.target.startswith(f"{config.plugin} {start}"):
+                    raise self._broken(rule, decision.target)
 
     def _check_suspects(self, config: Any, decision: Decision) -> None:
         before, after = config.members(), decision.after.members()

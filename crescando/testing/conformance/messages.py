@@ -7,12 +7,13 @@ invalid and must be refused.
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 
 from crescando.routing.base import Config
 from crescando.routing.batch import Message
 from crescando.routing.control import (
     AddColumn,
+    Command,
     CreateTable,
     DropChange,
     DropColumn,
@@ -52,6 +53,18 @@ def draw_message(rng: random.Random, config: Config, sender: ProcessId, number: 
     return _configure(sender, number, _draw_body(rng, config, sender))
 
 
+def including(draw: Draw, tables: Sequence[str], commands: Sequence[Command]) -> Draw:
+    """Extend a generator so that clients also create the given tables and send the given commands."""
+    bodies: list[ConfigMessage] = [*map(_creation, tables), *commands]
+
+    def extended(rng: random.Random, config: Config, sender: ProcessId, number: int) -> Message:
+        if sender.role == "client" and config.is_member(sender) and rng.random() > DATA_SHARE:
+            return _configure(sender, number, rng.choice(bodies))
+        return draw(rng, config, sender, number)
+
+    return extended
+
+
 def draw_ranges(rng: random.Random) -> tuple[KeyRange, ...]:
     """Give what a data message touches: a point, a range, the whole ring, or several ranges."""
     style = rng.randrange(6)
@@ -88,6 +101,10 @@ def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigM
             return columns[rng.randrange(2)]
         case 8:
             return Join(rng.choice(everyone))
+    return _creation(name)
+
+
+def _creation(name: str) -> CreateTable:
     columns_of_table = (ColumnDef("k", DataType.INT64, False), ColumnDef("v", DataType.STRING))
     return CreateTable(TableSchema(name, columns_of_table, "k"))
 
