@@ -15,7 +15,7 @@ from typing import Any
 
 import msgspec
 
-from crescando.composition.assembly import Assembly
+from crescando.composition.assembly import Assembly, Names
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.engine.base import Engine
 from crescando.engine.statement.shape import Kind
@@ -132,17 +132,20 @@ class SimulatedCluster(World):
 
     # Building.
 
-    def _draw_config(self) -> Rubberband:
-        names = Assembly(self.spec).names
+    def _genesis(self) -> Rubberband:
+        names = Names.of(self.spec)
         ids = None
         if self.rng.random() < 0.5:
             ids = sorted({self.rng.getrandbits(64) for _ in range(self.spec.storages)})
-        empty = Rubberband.genesis(
+        return Rubberband.genesis(
             storages=names.storages,
             replication=self.spec.replication,
             supers=names.supers,
             ring_ids=ids,
         )
+
+    def _draw_config(self) -> Rubberband:
+        empty, names = self._genesis(), Names.of(self.spec)
         create = encode_message(CreateTable(SCHEMA))
         return empty.apply(Message(names.supers[0], 0, MessageKind.CONFIG, -1, (), 0, create))
 
