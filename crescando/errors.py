@@ -201,8 +201,14 @@ class MemoryFullError(RefusedError):
         return self.reason + written
 
 
+class PluginRefusedError(RefusedError, PluginError):
+    """The routing plug-in failed on the operation or cannot perform it. Nothing was applied."""
+
+
 def refusal_error(reason: str) -> RefusedError:
     """Return the exception for a router's refusal."""
+    if reason.startswith("routing plug-in "):
+        return PluginRefusedError(reason)
     return (MemoryFullError if reason.startswith(MEMORY_FULL) else RefusedError)(reason)
 
 

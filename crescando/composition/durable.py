@@ -3,17 +3,23 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Collection
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 
 from crescando.composition.assembly import Assembly, Names
-from crescando.durability.convert import with_state
+from crescando.composition.components import Components
+from crescando.durability.convert import plugin_of, with_state
 from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import Disk
 from crescando.durability.format import State
 from crescando.durability.recovery import Recovery
 from crescando.engine.base import Engine
+from crescando.errors import PluginError
+from crescando.registry import Plugin, select
 from crescando.roles.storage.persistence import Journal
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId, instance_of
 
@@ -23,19 +29,43 @@ def resumed(spec: ClusterSpec, state: State, position: int, nodes: Collection[st
 
     The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`.
     """
-    names = Names.of(spec)
-    storages, ring_ids = names.storages, None
-    placed = dict(state.ring)
+    names, components = Names.of(spec), Components.of(spec)
+    _check_plugins(components, state)
+    storages, placed = names.storages, dict(state.ring)
+    genesis: StoreConfig | None = None
     is_complete = len(state.ring) == len(placed) >= spec.replication and placed.keys() <= set(nodes)
     if is_complete and state.replication == spec.replication:
-        storages, ring_ids = tuple(ProcessId("storage", node, 1) for node in placed), list(placed.values())
-    genesis = Rubberband.genesis(
-        storages=storages, replication=spec.replication, supers=names.supers, ring_ids=ring_ids
-    )
+        kept = tuple(ProcessId("storage", node, 1) for node in placed)
+        with suppress(PluginError):  # The labels or the placement have changed.
+            genesis = Rubberband.found(components.founding(spec, kept, names.supers), list(placed.values()))
+            storages = kept
+    genesis = genesis or components.make_config(spec, storages, names.supers)
     # Hidden row keys contain log positions, so positions must never repeat.
     assembly = Assembly(spec, config=with_state(genesis, state), learned=max(0, instance_of(position)))
     assembly.names = replace(names, storages=storages)
     return assembly
+
+
+def _check_plugins(components: Components, state: State) -> None:
+    """Require the stored routing, and the stored placement; only the latter's options may change."""
+    if not state.members:
+        return
+    routing = plugin_of(state.routing) if state.routing else select("routing", "rubberband")
+    if routing != components.routing:
+        raise _mismatch(routing, components.routing)
+    old, new = state.placement, components.placement
+    if old is not None and (new is None or (old.name, old.version) != (new.name, new.version)):
+        raise _mismatch(plugin_of(old), new)
+
+
+def _mismatch(stored: Plugin, given: Plugin | None) -> PluginError:
+    def described(plugin: Plugin | None) -> str:
+        return f"{plugin} (version {plugin.version}, options {plugin.options})" if plugin else "none"
+
+    return PluginError(
+        f"the stored data needs {described(stored)}, but {described(given)} is selected; install and select "
+        "the original one, and use backup and restore to change it"
+    )
 
 
 class LocalStore:
@@ -44,7 +74,9 @@ class LocalStore:
     `new_id` identifies the store if the disk is empty.
     """
 
-    def __init__(self, disk: Disk, spec: ClusterSpec, make_engine: Callable[[], Engine], new_id: str) -> None:
+    def __init__(
+        self, disk: Disk, spec: ClusterSpec, make_engine: Callable[[str], Engine], new_id: str
+    ) -> None:
         self._make_engine = make_engine
         self._directory = directory = DataDirectory(disk, spec.durability)
         marker = directory.marker
@@ -54,11 +86,11 @@ class LocalStore:
         self.assembly = resumed(spec, recovery.state, recovery.position, nodes)
         directory.begin(marker.generation + 1)
         self._founders = {
-            me: directory.found(me, self.assembly.config, recovery, make_engine)
+            me: directory.found(me, self.assembly.config, recovery, partial(make_engine, me.node))
             for me in self.assembly.names.storages
         }
         directory.commit(marker.store or new_id, marker.generation + 1)
 
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:
         """Return the engine and the journal of a storage process that is about to start."""
-        return self._founders.pop(me, None) or (self._make_engine(), self._directory.journal(me))
+        return self._founders.pop(me, None) or (self._make_engine(me.node), self._directory.journal(me))

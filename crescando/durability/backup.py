@@ -113,7 +113,7 @@ def _pinned_pieces(store: Session, pinned: Pinned, schema: TableSchema) -> Itera
     for part in pinned.parts(schema.name):
         for page in filter(len, store.read_pinned(pinned.ticket, part)):
             columns = columns_of(page.to_arrow(), types)
-            # Ring positions of visible rows are not stored.
+            # A restore computes the ring positions again.
             yield Piece(schema.id, schema.version, np.zeros(len(page), np.uint64), tuple(columns))
 
 

@@ -16,7 +16,7 @@ from crescando.durability.convert import begin_of, event_of, schemas_of
 from crescando.durability.disk import Disk, Source, damaged
 from crescando.engine.base import Piece
 from crescando.engine.statement.load_steps import LoadRecords, OpenLoad
-from crescando.engine.statement.partition import ring_positions
+from crescando.engine.statement.partition import carries_positions, ring_positions
 from crescando.engine.statement.shape import Column
 from crescando.schema import ColumnDef, DataType
 from crescando.types import Scope
@@ -81,7 +81,7 @@ class CheckpointWriter:
             self._end_file()
         schema, columns = self._schemas[piece.table], piece.columns
         names = [] if piece.load else list(schema.column_names)
-        if piece.load:
+        if piece.load or carries_positions(schema):
             columns += (Column(DataType.INT64, piece.position.view(np.int64)),)
         while len(names) < len(columns):
             name = f"_crescando_{len(names)}"
@@ -135,7 +135,7 @@ def read_pieces(source: Source, folder: str, manifest: stored.Manifest, scope: S
         if (len(data), crc32(data)) != (file.size, file.crc32):
             raise damaged(source, path, f"bytes 0 to {file.size} do not match the checksum in the manifest")
         for columns in _row_groups(data, file.types):
-            if file.load:
+            if file.load or carries_positions(schema):
                 position = columns.pop().values.view(np.uint64)
             else:
                 position = ring_positions(schema, columns[schema.column_names.index(schema.partition_key)])

@@ -20,7 +20,7 @@ from crescando.durability.log import segment_path, segments
 from crescando.durability.recovery import Recovery, generation_path
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.spec import Durability
 from crescando.types import ProcessId
 
@@ -132,11 +132,16 @@ class DataDirectory:
         self.disk.remove(root)
 
     def found(
-        self, me: ProcessId, config: Rubberband, recovery: Recovery, make_engine: Callable[[], Engine]
+        self, me: ProcessId, config: StoreConfig, recovery: Recovery, make_engine: Callable[[], Engine]
     ) -> tuple[Engine, DiskJournal]:
         """Recover an initial storage process's rows and write its first checkpoint."""
-        engine = make_engine()
-        same = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
+        engine, same = make_engine(), None
+        if recovery.state.routing is None:
+            same = recovery.restore(me, config.owned_arcs(me), engine, make_engine)
+        else:
+            recovery.restore_tables(
+                me, {x.id for x in config.tables if config.stores(me, x.id)}, engine, make_engine
+            )
         journal = self.journal(me)
         local = (same.folder, same.manifest) if same is not None and same.source is self.disk else None
         journal.found(config, recovery.position, engine, local)

@@ -1,4 +1,4 @@
-"""Disk format 1: every structure that is stored.
+"""The disk format: every structure that is stored. Fields added by format 2 have defaults.
 
 These types refer to no engine, routing or wire type, so those can change without changing stored data.
 Changing a field, a tag or the meaning of an operator requires a new `VERSION`, a reader for the old one
@@ -11,7 +11,7 @@ from typing import Any
 
 from msgspec import Struct
 
-VERSION = 1
+VERSION = 2
 
 Ranges = tuple[tuple[int, int], ...]
 """Closed ranges of ring positions, ascending."""
@@ -36,12 +36,22 @@ class Field(Struct, frozen=True):
     nullable: bool
 
 
+class Plugin(Struct, frozen=True):
+    """A plug-in on which the data depends; `options` is JSON."""
+
+    kind: str
+    name: str
+    version: str
+    options: str
+
+
 class Partitioning(Struct, frozen=True):
-    """A partition function: ``hash`` with its salt, or ``range`` with its bounds."""
+    """``hash`` with its salt, ``range`` with its bounds, or ``plugin`` with its fingerprint."""
 
     function: str
     version: int
     arguments: tuple[int | float | str, ...]
+    plugin: Plugin | None = None
 
 
 class Table(Struct, frozen=True):
@@ -62,6 +72,8 @@ class State(Struct, frozen=True):
 
     `jobs` holds the table, name and highest committed epoch of load jobs. `members` names the
     directories of the storage processes that receive writes; `ring` holds node names and ring positions.
+    `routing` is None for the ring. Otherwise `routing_state` is the plug-in's JSON, and `holders` names the
+    directories of each table's live replicas.
     """
 
     tables: tuple[Table, ...] = ()
@@ -70,6 +82,10 @@ class State(Struct, frozen=True):
     members: tuple[str, ...] = ()
     ring: tuple[tuple[str, int], ...] = ()
     replication: int = 0
+    placement: Plugin | None = None
+    routing: Plugin | None = None
+    routing_state: str = ""
+    holders: dict[int, tuple[str, ...]] = {}
 
 
 class Values(Struct, frozen=True, array_like=True):

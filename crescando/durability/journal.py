@@ -21,7 +21,7 @@ from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.roles.storage.bulk.migration_worker import writes_of
 from crescando.roles.storage.persistence import Checkpoint, Configured, JournalStatus, JournalStep, Trim
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
 from crescando.scopes import merged
 from crescando.spec import Durability
 from crescando.types import ProcessId, Scope
@@ -49,7 +49,7 @@ class DiskJournal:
         self._next_piece = 0
 
     def found(
-        self, config: Rubberband, position: int, engine: Engine, same: tuple[str, stored.Manifest] | None
+        self, config: StoreConfig, position: int, engine: Engine, same: tuple[str, stored.Manifest] | None
     ) -> None:
         """Write the first checkpoint of a generation; `same` is a local checkpoint with the same rows."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position

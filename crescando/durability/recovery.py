@@ -108,7 +108,9 @@ class Recovery:
         self.state = stored.State() if latest is None else latest.state
         self._current = [replica for replica in self._replicas if replica.name in self.state.members]
         held = merged(each for replica in self._current for each in replica.scope)
-        if generation and subtract([FULL_RING], held):
+        present = {replica.name for replica in self._current if replica.scope}
+        lacks_table = any(map(present.isdisjoint, filter(None, self.state.holders.values())))
+        if generation and (lacks_table or subtract([FULL_RING], held)):
             names = self.state.members or [folder.rpartition("/")[2] for _, folder in folders] or ["*"]
             absent = [f"{name}/{MANIFEST}" for name in names if all(name != x.name for x in self._current)]
             raise damaged(sources[0], root, f"some rows have no replica left (missing: {', '.join(absent)})")
@@ -131,16 +133,30 @@ class Recovery:
                 is_unchanged = not (tail or replica.has_log or replica.manifest.loads)
                 same = replica if is_unchanged and merged(arcs) == replica.scope else None
             else:
-                image = target.image(part)
-                for index in range(image.n_pieces):
-                    engine.take_in(image.piece(index))
-                image.close()
+                _copy(target, part, engine)
             is_first = False
         if is_first:
-            engine.set_arcs(arcs)
-            for schema in schemas_of(self.state).values():
-                engine.create_table(schema)
+            self._create_tables(engine, arcs)
         return same
+
+    def restore_tables(
+        self, me: ProcessId, tables: set[int], engine: Engine, scratch: Callable[[], Engine]
+    ) -> None:
+        """Fill an empty engine with some tables of a store whose routing plug-in places whole tables."""
+        self._create_tables(engine, (FULL_RING,))
+        for replica in self._preferred(me):
+            held = {table for table in tables if replica.name in self.state.holders[table]}
+            if held:
+                tables, source = tables - held, scratch()
+                _rebuild(source, replica, (FULL_RING,), self._tail(replica))
+                for table in sorted(self.state.holders.keys() - held):
+                    source.drop_table(table)
+                _copy(source, (FULL_RING,), engine)
+
+    def _create_tables(self, engine: Engine, arcs: Scope) -> None:
+        engine.set_arcs(arcs)
+        for schema in schemas_of(self.state).values():
+            engine.create_table(schema)
 
     def _preferred(self, me: ProcessId) -> list[Replica]:
         """Return the replicas to read from, the local one first."""
@@ -156,6 +172,13 @@ class Recovery:
             for entry in other.after(replica.position)
         }
         return [entries[key] for key in sorted(entries)]
+
+
+def _copy(source: Engine, scope: Scope, target: Engine) -> None:
+    image = source.image(scope)
+    for index in range(image.n_pieces):
+        target.take_in(image.piece(index))
+    image.close()
 
 
 def _has_data(source: Source, folder: str) -> bool:

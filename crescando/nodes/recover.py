@@ -13,6 +13,7 @@ from dataclasses import dataclass
 
 import msgspec
 
+from crescando.composition.assembly import Assembly
 from crescando.composition.durable import resumed
 from crescando.durability.convert import state_of
 from crescando.errors import CrescandoError, SpecError
@@ -21,6 +22,7 @@ from crescando.nodes.discovery import Asking, as_client
 from crescando.nodes.rescue import ASK, FREEZE, RESTORE, START, Holding, Plan
 from crescando.protocol.discovery import Described, Recover, Recovering, node_of
 from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import unsupported
 from crescando.scopes import merged, subtract
 from crescando.transport.credentials import FileCredentials
 from crescando.types import FULL_RING, KeyRange
@@ -43,6 +45,9 @@ def recover(file: ClusterFile, credentials: FileCredentials, *, force: bool = Fa
     """Start a new router group over the rows that the storage nodes hold; `force` accepts lost ranges."""
     if file.data_dir is not None:
         raise SpecError(f"{file.path} sets data_dir; start every node, and the cluster recovers from disk")
+    config = Assembly(file.spec).config
+    if not isinstance(config, Rubberband):
+        raise unsupported(config, "recovery without data_dir")
     return as_client(file, credentials, lambda asking, _: _Coordinator(file, asking).run(force=force))
 
 

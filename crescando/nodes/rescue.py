@@ -134,7 +134,7 @@ class Rescue:
         def digest(arc: KeyRange) -> bytes:
             return hashlib.sha256(b"".join(engine.digest(table.id, arc) for table in core.tables)).digest()
 
-        position, state = max(self._position, core.multicast.delivered), state_of(core.config)  # type: ignore[arg-type]
+        position, state = max(self._position, core.multicast.delivered), state_of(core.config)
         arcs = tuple((arc, engine.weigh((arc,))[0], digest(arc)) for arc in core.config.owned_arcs(core.me))
         self._disk = dump(core.me, engine, position, state, core.held)
         self._holding = msgspec.msgpack.encode(

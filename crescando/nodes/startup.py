@@ -37,7 +37,7 @@ from crescando.nodes.discovery import Asking
 from crescando.nodes.remote_disk import PeerLostError, RemoteSource, serve_file
 from crescando.protocol.discovery import AskStartup, Described, FileContent, ReadFile, Startup, node_of
 from crescando.roles.storage.persistence import Journal
-from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import decode_config
 from crescando.types import ProcessId
 
 WAITING, AGREED, RECOVERED, COMMITTED, RUNNING = range(5)
@@ -171,8 +171,8 @@ class DurableStartup:
             self._state = replace(
                 self._state, genesis=msgspec.msgpack.encode((recovery.state, recovery.position))
             )
-            await asyncio.to_thread(directory.begin, generation + 1)
             config = self._assembly().config
+            await asyncio.to_thread(directory.begin, generation + 1)
             if config.is_member(me):
                 founded = await asyncio.to_thread(directory.found, me, config, recovery, make_engine)
         recovered = await self._barrier(asking, RECOVERED, states)
@@ -234,7 +234,7 @@ class DurableStartup:
         if n_gone == len(members) or (newest is not None and 2 * n_gone >= len(members)):
             return "a majority of the routers has restarted"
         if newest is not None:
-            config = Rubberband.decode(newest.config)
-            if any(all(map(is_gone, config.live_owners(arc))) for arc in config.ring.arcs):
+            config = decode_config(newest.config)
+            if any(all(map(is_gone, each.owners)) for each in config.replica_sets() if each.owners):
                 return "every replica of a key range has restarted"
         return ""

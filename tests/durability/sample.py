@@ -72,14 +72,29 @@ def write(store):
     stage(store, store.begin_load("events", job="unfinished"), 0, {"k": [9]})
 
 
+class Thirds:
+    """The partitioner of the fixtures with plug-ins."""
+
+    def positions(self, column):
+        return [int(key) % 3 * (2**64 // 3) for key in column]
+
+
+def write_partitioned(store):
+    """Add a table with a custom partitioner, partly checkpointed, to the history."""
+    table = store.create_table("thirds", like={"k": [1]}, primary_key="k", partition=Thirds)
+    table.insert({"k": [0, 1, 2]}).result()
+    write(store)
+    table.insert({"k": [3, 4, 5]}).result()
+
+
 def contents(store):
     return {name: store.table(name).select(order_by="k").rows() for name in store.tables()}
 
 
-def write_crashed(path, **shape):
+def write_crashed(path, history=write, **shape):
     """Write the directory that a crash after the history would leave."""
     with tempfile.TemporaryDirectory() as live, crescando.open(live, **shape) as store:
-        write(store)
+        history(store)
         shutil.copytree(live, path, ignore=shutil.ignore_patterns("store.lock"))
 
 

@@ -56,7 +56,7 @@ def edit(old, new):
         ("store.json", edit("embedded", "node"), "belongs to a cluster node"),
         ("generation-*", shutil.rmtree, "no replica left"),
         ("store.json", os.remove, "has no store.json"),
-        ("store.json", edit('"format":1', '"format":99'), "format 99.*upgrade"),
+        ("store.json", edit('"format":2', '"format":99'), "format 99.*upgrade"),
         ("store.json", edit('"generation":1', '"generation":0'), "is older than"),
         ("store.json", edit("{", ""), "not a valid store marker"),
     ],

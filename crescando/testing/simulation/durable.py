@@ -210,7 +210,7 @@ def _recovered(world: DurableCluster, outage: Outage, engine: Callable[[], Engin
             disk.interrupt = partial(_save, disk, rng, images)
         storages = rng.choice((1, 1, 2))
         spec = ClusterSpec(storages=storages, replication=rng.randint(1, storages))
-        store = LocalStore(disk, spec, engine, "")
+        store = LocalStore(disk, spec, lambda _: engine(), "")
         files = rng.choice(images) if images else None
     config = store.assembly.config
     rows = [
