@@ -48,7 +48,11 @@ def _recover(parsed: argparse.Namespace) -> int:
     with chdir(folder):
         done = recover(file, client_credentials(file.certificates, ADMIN), force=parsed.force)
     with crescando.connect(
-        url_of(file), tls=folder / file.certificates, client=ADMIN, connect_s=120
+        url_of(file),
+        tls=folder / file.certificates,
+        client=ADMIN,
+        transport=file.spec.transport,
+        connect_s=120,
     ) as store:
         rows = {name: store.table(name).count() for name in store.tables()}
     if parsed.json:

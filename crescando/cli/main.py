@@ -14,7 +14,7 @@ from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from crescando import __version__
-from crescando.cli import backups, certs, clusters, elastic, restart, starter
+from crescando.cli import backups, certs, clusters, elastic, plugins, restart, starter
 from crescando.errors import CrescandoError
 
 QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000
@@ -86,6 +86,7 @@ def _parser() -> argparse.ArgumentParser:
     restart.add_to(commands)
     elastic.add_to(commands)
     backups.add_to(commands)
+    plugins.add_to(commands)
     return parser
 
 

@@ -30,6 +30,7 @@ from crescando.composition.backend import LoopBackend
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
+from crescando.consensus.base import ReadRounds
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
 from crescando.nodes.monitoring import Monitor
@@ -115,6 +116,7 @@ class Cluster(Administration):
         names = self._assembly.names
         for me in (*names.routers, *names.standby_routers):
             self._routers.start(me)
+        self._read_refusal = self._processes.refusal(ReadRounds)
         for me in (*names.storages, *names.supers):
             self._standbys.start(me)
 
@@ -141,6 +143,7 @@ class Cluster(Administration):
             raise self._disk_error
         core = self._assembly.client(self._loop.call(make), self.routers())
         backend = LoopBackend(core, self._loop, self._transport, partial(self._session_ended, core.me))
+        backend.read_refusal = self._read_refusal
         self._backends[core.me] = backend
         return backend
 

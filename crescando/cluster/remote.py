@@ -27,7 +27,14 @@ from crescando.cluster.closing import close_at_exit
 from crescando.composition.backend import LoopBackend
 from crescando.composition.components import Components, make_client, make_client_transport
 from crescando.composition.reconnecting import ReconnectingBackend
-from crescando.errors import CredentialsError, CrescandoError, DeadlineError, SessionRefusedError, SpecError
+from crescando.errors import (
+    CredentialsError,
+    CrescandoError,
+    DeadlineError,
+    PluginError,
+    SessionRefusedError,
+    SpecError,
+)
 from crescando.nodes.address_book import AddressBook
 from crescando.nodes.discovery import ANSWER_S, Asking
 from crescando.nodes.files import client_credentials
@@ -144,8 +151,7 @@ class RemoteCluster(Administration):
         self._loop.call(self._asking.start)
         try:
             self._described = self._run(self._find(connect_s)).result()
-            # Fails here if this process lacks a plug-in that the Config needs.
-            decode_config(self._described.config)
+            self.components.check_client()
             self.default = self.connect("default")
         except BaseException:
             self.shutdown(1.0)
@@ -250,6 +256,7 @@ class RemoteCluster(Administration):
             if reconnects
             else LoopBackend(self._make_core(Client), self._loop, self._transport, ended)
         )
+        backend.read_refusal = self._described.read_refusal
         backend.timeout_s = self._timeout_s
         return backend
 
@@ -379,6 +386,8 @@ class RemoteCluster(Administration):
             leads = [(host.position, name) for host, name in hosts.values() if host.lead == host.process]
             if leads:
                 _, name = max(leads)
+                if told[name].change_refusal:
+                    raise PluginError(told[name].change_refusal)
                 members = told[name].routers
                 if target is None:
                     running = [process for process, (host, _) in hosts.items() if host.is_running]
@@ -397,7 +406,7 @@ class RemoteCluster(Administration):
 
     def config(self, timeout_s: float = CONNECT_S) -> StoreConfig:
         """Return the current routing configuration."""
-        _, config = self._questions.layout(timeout_s)
+        _, config = self._questions.config(timeout_s)
         return config
 
     def replicas(self, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:

@@ -13,8 +13,9 @@ from collections.abc import Callable
 
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
+from crescando.consensus.base import Reconfiguration
 from crescando.consensus.quorum import Membership
-from crescando.errors import CrescandoError, DeadlineError, SpecError
+from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
 from crescando.protocol.discovery import may_pass
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
@@ -107,6 +108,7 @@ class RouterGroup:
         router = self._processes.identify(process)
         if router.role != "router":
             raise SpecError(f"{router} is not a router; remove_router requires a router")
+        self._require_reconfiguration()
         deadline_s = time.monotonic() + timeout_s
         self._dismissed.add(router)
         try:
@@ -139,6 +141,7 @@ class RouterGroup:
         former = self._processes.identify(process)
         if former.role != "router":
             raise SpecError(f"{former} is not a router; restart_router requires a router")
+        self._require_reconfiguration()
 
         def start() -> ProcessId:
             if self._processes[former].is_running:
@@ -157,6 +160,10 @@ class RouterGroup:
         router = self._loop.call(start)
         self._await(timeout_s, lambda members: router in members)
         return router
+
+    def _require_reconfiguration(self) -> None:
+        if reason := self._loop.call(lambda: self._processes.refusal(Reconfiguration)):
+            raise PluginError(reason)
 
     def _change(
         self, timeout_s: float, *, add: ProcessId | None = None, remove: ProcessId | None = None

@@ -134,7 +134,7 @@ class Assembly:
             config_type=type(self.config),
             limits=replace(self.spec.storage, lease_s=self.spec.super_.suspicion_s / 2),
             journal=journal,
-            labels=tuple(sorted(self.spec.labels.get(me.node, {}).items())),
+            labels=self.spec.labels.get(me.node, {}),
         )
 
     def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Any]:

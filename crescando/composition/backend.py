@@ -30,6 +30,7 @@ from crescando.errors import (
     LoadGoneError,
     NoQuorumError,
     OperationError,
+    PluginError,
     RefusedError,
     UnknownTableError,
 )
@@ -93,6 +94,8 @@ class LoopBackend:
     ) -> None:
         self.core = core
         self.timeout_s = TIMEOUT_S_DEFAULT
+        self.read_refusal = ""
+        """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self._ended = ended
         self._loop = loop
         self._transport = transport
@@ -126,6 +129,8 @@ class LoopBackend:
 
     def submit(self, request: Request, pending: Pending) -> None:
         """Submit one operation; see `Backend.submit`."""
+        if self.read_refusal and request.isolation != "sequential":
+            raise PluginError(self.read_refusal)
         here = _get_running_loop()
         with self._loop.lock:
             # Under the lock, so that what is taken here is seen by whoever ends the session.
@@ -144,6 +149,8 @@ class LoopBackend:
 
     def submit_batch(self, requests: Sequence[Request], failed: Failed) -> Batch:
         """Submit operations in order; see `Backend.submit_batch`."""
+        if self.read_refusal and any(request.isolation != "sequential" for request in requests):
+            raise PluginError(self.read_refusal)
         with self._loop.lock:
             if self._closed:
                 raise ClosedError(self._closed)

@@ -66,9 +66,19 @@ class Components:
         return self.engine.name == "scan"
 
     @property
+    def uses_tcp(self) -> bool:
+        """Whether the transport is the built-in one, whose addresses are TCP ports."""
+        return self.transport == select("transport", "tls")
+
+    @property
     def codec(self) -> Codec:
         """The codec of the cluster's nodes, which includes the consensus plug-in's messages."""
-        return wire.encode, wire.decoder_for
+        codec = wire.codec_for(self.consensus)
+        return codec.encode, codec.decoder_for
+
+    def check_client(self) -> None:
+        """Raise `PluginError` unless the routing plug-in, which clients run too, is here in this version."""
+        _ = self.routing.factory
 
     def founding(
         self, spec: ClusterSpec, storages: tuple[ProcessId, ...], supers: tuple[ProcessId, ...]
@@ -90,9 +100,10 @@ class Components:
 
     def make_broadcast(self, context: ConsensusContext) -> AtomicBroadcast[Any]:
         """Return one router's member of the consensus group."""
+        wire.codec_for(self.consensus)  # Reports invalid declarations even if no message is ever encoded.
         return create_member(self.consensus, context)
 
-    def make_engine(self, workers: Workers, node: str = "s1", *, durable: bool = False) -> Engine:
+    def make_engine(self, workers: Workers, node: str, *, durable: bool = False) -> Engine:
         """Return an empty engine for a storage node."""
         return create_engine(self.engine, workers, node, durable=durable)
 
@@ -115,7 +126,7 @@ class Components:
 
     def make_embedded_transport(self, loop: LoopThread) -> Transport:
         """Return the transport among an embedded store's processes; the default uses no sockets."""
-        if self.transport == select("transport", "tls"):
+        if self.uses_tcp:
             return InProcessHub(loop.agenda)
 
         async def listen() -> Transport:

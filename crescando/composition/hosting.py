@@ -15,6 +15,7 @@ from typing import Any
 
 from crescando.composition.memory_budget import BUDGET, default_bytes
 from crescando.composition.naming import Name, identify
+from crescando.consensus.plugin import refusal
 from crescando.engine.base import Engine
 from crescando.errors import CrescandoError, DiskError
 from crescando.process import ProcessCore
@@ -102,6 +103,10 @@ class Processes:
         """Give the running router that leads by the highest ballot."""
         leaders = (router for router in self.running_routers() if router.broadcast.is_leader)
         return max(leaders, key=lambda router: router.broadcast.ballot, default=None)
+
+    def refusal(self, capability: type) -> str:
+        """Return the error message if the routers' consensus plug-in lacks a capability."""
+        return next((refusal(router.broadcast, capability) for router in self.running_routers()), "")
 
     def change_routers(self, *, add: ProcessId | None = None, remove: ProcessId | None = None) -> str:
         """Have the ordering group grow or shrink; says why it cannot be proposed here, if it cannot."""

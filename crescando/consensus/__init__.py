@@ -1,9 +1,36 @@
 """Uniform FIFO atomic broadcast: routers agree on one sequence of batches.
 
-Entry point: `base.AtomicBroadcast`.
-Reading order: base, quorum, membership, multipaxos.
+Entry point: `base.BasicBroadcast`.
+Reading order: base, plugin, quorum, membership, multipaxos.
 """
 
-from crescando.consensus.base import AtomicBroadcast
+from crescando.consensus.base import (
+    EPOCH_SHIFT,
+    NO_BALLOT,
+    AtomicBroadcast,
+    Ballot,
+    BasicBroadcast,
+    BroadcastOutput,
+    ReadRounds,
+    Reconfiguration,
+)
+from crescando.consensus.membership import Change
+from crescando.consensus.plugin import ConsensusContext, Payloads
+from crescando.consensus.quorum import Membership
+from crescando.process import Declaration
 
-__all__ = ["AtomicBroadcast"]
+__all__ = [
+    "EPOCH_SHIFT",
+    "NO_BALLOT",
+    "AtomicBroadcast",
+    "Ballot",
+    "BasicBroadcast",
+    "BroadcastOutput",
+    "Change",
+    "ConsensusContext",
+    "Declaration",
+    "Membership",
+    "Payloads",
+    "ReadRounds",
+    "Reconfiguration",
+]

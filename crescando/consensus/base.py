@@ -72,8 +72,8 @@ class BroadcastOutput(msgspec.Struct, Generic[V], eq=False):
     wake_at_s: float | None = None
 
 
-class AtomicBroadcast(Protocol[V]):
-    """One member of an atomic broadcast group.
+class BasicBroadcast(Protocol[V]):
+    """One member of an atomic broadcast group: all that a consensus plug-in must implement.
 
     An implementation guarantees that:
 
@@ -87,11 +87,6 @@ class AtomicBroadcast(Protocol[V]):
     """
 
     @property
-    def is_leader(self) -> bool:
-        """Whether this member considers itself the leader. It is safe for two members to do so."""
-        ...
-
-    @property
     def ballot(self) -> Ballot:
         """The highest ballot this member has promised or opened."""
         ...
@@ -99,36 +94,6 @@ class AtomicBroadcast(Protocol[V]):
     @property
     def leader(self) -> ProcessId | None:
         """The presumed leader, or None."""
-        ...
-
-    @property
-    def membership(self) -> Membership:
-        """The newest membership that this member has learned, which may not be in effect yet."""
-        ...
-
-    @property
-    def peers(self) -> tuple[ProcessId, ...]:
-        """The other routers that this member needs a connection to."""
-        ...
-
-    @property
-    def former(self) -> tuple[ProcessId, ...]:
-        """Former members that may not know of their removal yet."""
-        ...
-
-    @property
-    def epoch(self) -> int:
-        """The cluster epoch, which increases when a lost group is restarted."""
-        ...
-
-    @property
-    def is_dismissed(self) -> bool:
-        """Whether this member was removed. Its node may rejoin as a new incarnation."""
-        ...
-
-    @property
-    def n_open(self) -> int:
-        """The number of instances that this leader has proposed but not yet learned."""
         ...
 
     @property
@@ -148,10 +113,6 @@ class AtomicBroadcast(Protocol[V]):
         """Return the values that this leader has proposed but not yet learned."""
         ...
 
-    def observe(self, ballot: Ballot, now_s: float) -> None:
-        """Record a ballot seen outside the group. A leader with a lower ballot steps down."""
-        ...
-
     def is_backed(self, now_s: float) -> bool:
         """Return whether a majority has replied to this leader within the election timeout.
 
@@ -159,6 +120,53 @@ class AtomicBroadcast(Protocol[V]):
         leader does not wait for the timeout.
         """
         ...
+
+    def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
+        """Handle a message from a member."""
+        ...
+
+    def flush(self, now_s: float) -> BroadcastOutput[V]:
+        """End the turn and return its output."""
+        ...
+
+
+class Reconfiguration(Protocol):
+    """Optional capability: routers can be added, removed and restarted."""
+
+    @property
+    def membership(self) -> Membership:
+        """The newest membership that this member has learned, which may not be in effect yet."""
+        ...
+
+    @property
+    def peers(self) -> tuple[ProcessId, ...]:
+        """The other routers that this member needs a connection to."""
+        ...
+
+    @property
+    def former(self) -> tuple[ProcessId, ...]:
+        """Former members that may not know of their removal yet."""
+        ...
+
+    @property
+    def is_dismissed(self) -> bool:
+        """Whether this member was removed. Its node may rejoin as a new incarnation."""
+        ...
+
+    def request_change(self, change: Change) -> str:
+        """Propose a membership change.
+
+        Returns
+        -------
+        str
+            The reason for rejecting the change, or an empty string if it was proposed. `membership`
+            reflects the change once it is learned.
+        """
+        ...
+
+
+class ReadRounds(Protocol):
+    """Optional capability: leadership can be confirmed, which snapshot and basic reads require."""
 
     @property
     def round(self) -> int:
@@ -178,15 +186,27 @@ class AtomicBroadcast(Protocol[V]):
         """
         ...
 
-    def request_change(self, change: Change) -> str:
-        """Propose a membership change.
 
-        Returns
-        -------
-        str
-            The reason for rejecting the change, or an empty string if it was proposed. `membership`
-            reflects the change once it is learned.
-        """
+class AtomicBroadcast(BasicBroadcast[V], Reconfiguration, ReadRounds, Protocol[V]):
+    """The full interface that a router uses. A plug-in may omit any of the members added here."""
+
+    @property
+    def is_leader(self) -> bool:
+        """Whether this member considers itself the leader. It is safe for two members to do so."""
+        ...
+
+    @property
+    def epoch(self) -> int:
+        """The cluster epoch, which increases when a lost group is restarted."""
+        ...
+
+    @property
+    def n_open(self) -> int:
+        """The number of instances that this leader has proposed but not yet learned."""
+        ...
+
+    def observe(self, ballot: Ballot, now_s: float) -> None:
+        """Record a ballot seen outside the group. A leader with a lower ballot steps down."""
         ...
 
     def attest(self, instance: int, digest: bytes) -> None:
@@ -214,12 +234,4 @@ class AtomicBroadcast(Protocol[V]):
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
         """Handle a failed attempt to connect to a member."""
-        ...
-
-    def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Handle a message from a member."""
-        ...
-
-    def flush(self, now_s: float) -> BroadcastOutput[V]:
-        """End the turn and return its output."""
         ...

@@ -22,6 +22,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
+from crescando.composition.components import Components
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for, client_credentials, file_of
@@ -340,6 +341,8 @@ def _family(seat: Seat) -> socket.AddressFamily:
 
 def _free_ports(file: ClusterFile) -> Iterator[Finding]:
     """Tell of ports that somebody else has, while no node answers."""
+    if not Components.of(file.spec).uses_tcp:
+        return
     n_free = 0
     here = [seat for seat in file.seats if file.listen or _is_here(seat)]
     for seat in here:

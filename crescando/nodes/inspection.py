@@ -9,6 +9,7 @@ from collections.abc import Iterable
 from typing import Any
 
 from crescando.composition.hosting import Hosted, Processes
+from crescando.consensus.base import ReadRounds, Reconfiguration
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import Described, Hosts, Place
 from crescando.routing.ecast.router import Router
@@ -95,6 +96,8 @@ def describe_processes(
         config=config,
         places=tuple(places),
         request_bytes=request_bytes,
+        read_refusal=processes.refusal(ReadRounds) if processes else "",
+        change_refusal=processes.refusal(Reconfiguration) if processes else "",
     )
 
 

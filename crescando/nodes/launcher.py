@@ -347,6 +347,8 @@ def _end_group(process: subprocess.Popen[bytes]) -> None:
 
 def _check_ports(file: ClusterFile) -> None:
     """See that every port is free, before anything is started."""
+    if not Components.of(file.spec).uses_tcp:
+        return
     for seat in file.seats:
         family = socket.AF_INET6 if ":" in seat.host else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:

@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from crescando.composition.assembly import Assembly
 from crescando.composition.hosting import Processes
 from crescando.engine.base import Engine
-from crescando.errors import CrescandoError, DeadlineError, SpecError
+from crescando.errors import CrescandoError, DeadlineError, PluginError, SpecError
 from crescando.nodes.address_book import AddressBook, places_of
 from crescando.nodes.clusterfile import ClusterFile, Seat, read_cluster_file
 from crescando.nodes.discovery import Asking
@@ -258,6 +258,8 @@ class Node:
             beginning = self._beginning
             if self._rescue.is_active:
                 deadline_s = time.monotonic() + timeout_s
+            elif len(mismatches := self._loop.call(self._mismatches)) > self.file.spec.routers // 2:
+                raise PluginError(f"{self.me} cannot join the cluster: {mismatches[0]}")
             elif beginning.done() and not beginning.cancelled():
                 beginning.result()
                 hosts = self._loop.call(self.describe).hosts
@@ -274,6 +276,20 @@ class Node:
         if self._startup is not None and not self._beginning.done():
             why = self._startup.activity
         raise DeadlineError(f"{self.me} is not ready after {timeout_s:.0f} s; {why}")
+
+    def _mismatches(self) -> list[str]:
+        """Return one reason for each router that refuses this node's plug-ins."""
+        return list(
+            {
+                seat.node: error.reason
+                for seat in self.file.seats
+                if seat.role == "router"
+                for peer in (seat.process, node_of(seat.node))
+                if (error := self._transport.error_of(peer))
+                and error.is_permanent
+                and " plug-in " in error.reason
+            }.values()
+        )
 
     def readiness(self) -> str:
         """Return why it is not yet safe to stop another node, or an empty string. Any thread may call it."""

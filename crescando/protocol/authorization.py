@@ -1,84 +1,30 @@
-"""Which role may say what to which role: what is not listed here is refused.
+"""Which messages each role may send, and which need the administrator's right.
 
-Rules of the file: a table and nothing else. It is read where bytes become
-messages (`wire.decoder_for`), so that what may not come is never built. A new
-kind of message travels once it stands in the union of `wire` *and* here.
+A client has that right through its certificate. Creating and dropping tables does not need it, because a
+client that can write a table can also empty it. Changes to placement or routers affect all tables and do.
 
-What takes the right to administer the cluster, and what becomes of it without.
-
-A client has the right by its certificate (`transport.identity.ADMINISTRATOR`). Whoever reads and writes
-tables may make and drop them too, since it can empty them as well; but who holds which range and who
-orders is a matter of all tables and all clients, and no operation on rows can do as much harm.
-
-Rules of the file: nothing is dropped here. What comes from a client without the right goes on with
-why it is refused, so that whoever is asked answers with that: an ordered message in its own place,
-alike at every router. It is looked at where bytes become messages (`wire.decoder_for`), so a sender
-cannot leave it out, and whoever marks a message so itself denies only itself.
+An unauthorized request is not dropped. The decoder marks it with the reason, so the sender cannot omit
+the mark, and every router refuses it at the same log position.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable
 from typing import Any
 
 import msgspec
 
-from crescando.consensus.multipaxos.messages import (
-    Accept,
-    Accepted,
-    Canvass,
-    CanvassReply,
-    Decided,
-    Fetch,
-    Heartbeat,
-    HeartbeatReply,
-    Nack,
-    Petition,
-    Prepare,
-    Promise,
-    Removed,
-    Snapshot,
-)
-from crescando.engine.base import Results
 from crescando.errors import RemoteProtocolError
+from crescando.process import Declaration
+from crescando.protocol.declarations import CLIENT, DEFAULT, ROUTER, STORAGE, SUPER
 from crescando.protocol.discovery import (
     NODE,
-    AskStartup,
     ChangeRouters,
-    Describe,
-    Described,
-    FileContent,
-    ReadFile,
     Recover,
-    Recovering,
-    RoutersChanged,
-    Startup,
 )
-from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
 from crescando.protocol.messages import (
-    Answered,
-    AskPinned,
-    Attach,
-    BasicRefused,
-    Explain,
-    Explains,
-    Forget,
-    Inquire,
-    Inquired,
-    PinAnswered,
-    Ping,
-    Pong,
-    ReadBasic,
-    ReadReplica,
     Retire,
-    Retires,
-    Taken,
-    Watch,
-    Watched,
-    Weigh,
-    Weighs,
 )
-from crescando.protocol.migration import AskCopies, CopiesTold, CopyHead, CopyUnknown, FetchParcels, Parcel
 from crescando.routing.batch import CONFIG, Submission, fault_of, offsets_of
 from crescando.routing.control import (
     AbortLoad,
@@ -102,33 +48,13 @@ from crescando.routing.control import (
     Suspect,
     Sync,
     Trust,
+    decode_control,
     encode_message,
 )
 from crescando.routing.ecast.messages import (
-    ConfigRequest,
-    ConfigState,
-    Confirm,
-    Deliver,
-    DeliverRead,
-    Expelled,
-    Fenced,
-    Hello,
-    Inject,
-    Lease,
-    LeaseRequest,
-    Outdated,
-    Pulse,
-    Quorum,
-    ReadRefused,
-    Resume,
     Route,
-    Routers,
-    Stable,
-    StableUpTo,
-    Welcome,
 )
 from crescando.routing.headroom import ReportHeadroom
-from crescando.routing.rubberband.messages import decode_message
 from crescando.types import ProcessId
 
 ASKED = (ChangeRouters, Recover, Retire)
@@ -198,112 +124,29 @@ def _without_orders(batch: Submission, denial: str) -> Submission:
 
 def _is_free(payload: bytes) -> bool:
     try:
-        return isinstance(decode_message(payload), FREE)
+        return isinstance(decode_control(payload), FREE)
     except RemoteProtocolError:
-        # No message at all: the order refuses it, and says what it is not.
-        return True
+        # A routing plug-in may understand what this module cannot decode.
+        return False
 
-
-CLIENT, STORAGE, SUPER, ROUTER = "client", "storage", "super", "router"
 
 ROLES = (ROUTER, STORAGE, SUPER, CLIENT, NODE)
 """Every role there is; no other one gets a certificate or a session."""
 
-_TO_THE_ORDER = (Hello, Resume, Route, Fenced, Confirm, ConfigRequest)
-_FROM_THE_ORDER = (
-    Welcome,
-    Routers,
-    Deliver,
-    DeliverRead,
-    Stable,
-    Pulse,
-    Expelled,
-    Outdated,
-    ConfigState,
-    ReadRefused,
-    Quorum,
-)
 
-PERMITS: Mapping[tuple[str, str], tuple[type, ...]] = {
-    (ROUTER, ROUTER): (
-        Accept,
-        Accepted,
-        Canvass,
-        CanvassReply,
-        Decided,
-        Fetch,
-        Heartbeat,
-        HeartbeatReply,
-        Nack,
-        Petition,
-        Prepare,
-        Promise,
-        Removed,
-        Snapshot,
-        StableUpTo,
-    ),
-    (ROUTER, CLIENT): _FROM_THE_ORDER,
-    (ROUTER, STORAGE): (*_FROM_THE_ORDER, Lease),
-    (ROUTER, SUPER): _FROM_THE_ORDER,
-    (CLIENT, ROUTER): (*_TO_THE_ORDER, Inject),
-    (STORAGE, ROUTER): (*_TO_THE_ORDER, LeaseRequest),
-    (SUPER, ROUTER): _TO_THE_ORDER,
-    (CLIENT, STORAGE): (
-        Answered,
-        AskCopies,
-        AskPinned,
-        AskStaged,
-        Attach,
-        Bring,
-        Explain,
-        Forget,
-        Inquire,
-        Ping,
-        ReadBasic,
-        ReadReplica,
-        Retire,
-        Taken,
-        Unknown,
-        Weigh,
-    ),
-    (STORAGE, CLIENT): (
-        BasicRefused,
-        Brought,
-        CopiesTold,
-        Explains,
-        Inquired,
-        Lack,
-        PinAnswered,
-        Pong,
-        ReadRefused,
-        Results,
-        Retires,
-        StagedTold,
-        Weighs,
-    ),
-    (STORAGE, STORAGE): (Bring, CopyHead, CopyUnknown, FetchParcels, Lack, Parcel, Unknown),
-    (SUPER, STORAGE): (Ping, Weigh),
-    (STORAGE, SUPER): (Pong, Weighs),
-    (SUPER, CLIENT): (Ping, Retires, Watched),
-    (CLIENT, SUPER): (Pong, Retire, Watch),
-    (SUPER, SUPER): (Ping, Pong),
-    (CLIENT, NODE): (ChangeRouters, Describe, Recover),
-    (NODE, CLIENT): (Described, Recovering, RoutersChanged),
-    (NODE, NODE): (AskStartup, Describe, Described, FileContent, ReadFile, Startup),
-}
-"""What may travel, by sender's and receiver's role; pairs that are not here have no session."""
+def permits_of(declarations: Iterable[Declaration]) -> dict[tuple[str, str], tuple[type, ...]]:
+    """Return the permitted messages by sender and receiver role. Other pairs get no connection."""
+    permits: dict[tuple[str, str], tuple[type, ...]] = {}
+    for each in declarations:
+        for roles in each.roles:
+            permits[roles] = (*permits.get(roles, ()), each.kind)
+    return permits
 
-SENDERS: Mapping[type, Callable[[Any], ProcessId]] = {
-    Accept: lambda message: message.ballot.node,
-    Prepare: lambda message: message.ballot.node,
-    Heartbeat: lambda message: message.ballot.node,
-    Deliver: lambda message: message.ballot.node,
-    DeliverRead: lambda message: message.ballot.node,
-    Pulse: lambda message: message.ballot.node,
-    Route: lambda message: message.submission.sender,
-    Inject: lambda message: message.reads.sender,
-    ReadBasic: lambda message: message.reads.sender,
-    Results: lambda message: message.process,
-    Explains: lambda message: message.explanation.process,
-}
-"""Whom a message names as the one that sends it; it must be the peer of the session (RB13 §5.2)."""
+
+def senders_of(declarations: Iterable[Declaration]) -> dict[type, Callable[[Any], ProcessId]]:
+    """Return the sender checks by message: the named sender must be the connection's peer (RB13 §5.2)."""
+    return {each.kind: each.sender for each in declarations if each.sender}
+
+
+PERMITS = permits_of(DEFAULT)
+SENDERS = senders_of(DEFAULT)

@@ -66,6 +66,7 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     empty without one. `now_s` is the calendar's clock. `request_bytes` is how long one
     request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
     if it is not; `is_stopping` is set once it has been signalled to stop. `plugins` are its components.
+    `read_refusal` and `change_refusal` are set if consensus lacks read rounds or reconfiguration.
     """
 
     version: str
@@ -79,6 +80,8 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     readiness: str = ""
     is_stopping: bool = False
     plugins: tuple[Plugin, ...] = ()
+    read_refusal: str = ""
+    change_refusal: str = ""
 
 
 NOBODY_LEADS = "no router leads"

@@ -127,7 +127,7 @@ def test_every_part_can_be_set(tmp_path: Path) -> None:
         ("[cluster]\nrestart = 1", "cluster.restart must be true or false"),
         ("[cluster]\nname = 'a/b'", "cluster.name must consist of letters"),
         ("[cluster]\nreplication = 5", "replication 5 needs as many storage processes"),
-        ("[cluster]\nengine = 'disk'", "engine must be one of"),
+        ("[cluster]\nengine = 'disk'", "engine plug-in 'disk' is not installed"),
         ("[supers]\nstandby = -1", "supers.standby must be at least 0"),
         ("[healing]\naction = 'heal'", "healing.action must be one of replace, shrink, wait"),
         ("[supervision]\nping_s = 0", "supervision.ping_s must be greater than 0"),

@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, get_args
 
+import msgspec
 import pytest
 
 pytest.importorskip("cryptography")
@@ -18,7 +19,7 @@ from crescando.protocol.authorization import PERMITS
 from crescando.protocol.discovery import ChangeRouters
 from crescando.protocol.messages import Retire
 from crescando.routing.base import Refusal
-from crescando.routing.control import Denied, DropChange, DropTable, Join, MessageId
+from crescando.routing.control import Command, Denied, DropChange, DropTable, Join, MessageId
 from crescando.routing.ecast.messages import Route
 from crescando.routing.rubberband.keyspace import Expand
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
@@ -70,7 +71,7 @@ def bodies(message: Route) -> list[ConfigMessage]:
 def test_whoever_adds_a_configuration_message_says_whether_it_takes_the_right() -> None:
     known = set(get_args(ConfigMessage)) - {Denied}
 
-    assert known - set(rights.FREE) == {Reconfigure, DropChange}
+    assert known - set(rights.FREE) == {Command, Reconfigure, DropChange}
     assert set(rights.FREE) <= known
 
 
@@ -104,6 +105,14 @@ def test_an_order_without_the_right_is_replaced_in_its_place(order: ConfigMessag
     assert (found.submission.first, len(found.submission)) == (1, 6)
     assert found.submission.kind.tolist() == batch.kind.tolist()
     assert bodies(arrived(Route(batch), denial="")) == [join, order, drop, order]
+
+
+def test_an_unknown_configuration_message_needs_the_right() -> None:
+    for payload in (msgspec.msgpack.encode(["custom.assign", 1]), b"\xc1"):
+        batch = of(msgspec.structs.replace(configure(1, Join(CLIENT)), payload=payload))
+
+        assert bodies(arrived(Route(batch))) == [Denied(DENIAL)]
+        assert arrived(Route(batch), denial="").submission.payload_of(0) == payload
 
 
 def test_what_takes_no_right_stays_as_it_is() -> None:

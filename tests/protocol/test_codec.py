@@ -323,7 +323,6 @@ def test_whoever_names_another_as_the_sender_is_refused(message: Any) -> None:
 
 SPEAKING_OF_OTHERS = {
     description.ChangeRouters,
-    description.Recover,
     paxos.Accepted,
     paxos.CanvassReply,
     paxos.HeartbeatReply,

@@ -11,6 +11,7 @@ import pytest
 
 from crescando.errors import RemoteProtocolError
 from crescando.protocol import codec as wire
+from crescando.protocol.declarations import DEFAULT
 from crescando.routing import packed
 from crescando.routing.batch import Delivery, Submission, fault_of, offsets_of
 from crescando.routing.ecast.messages import Deliver, DeliverRead, Inject, Route
@@ -108,7 +109,7 @@ def test_a_delivery_comes_back_as_it_was(seed: int) -> None:
 
 
 def test_a_form_of_its_own_leaves_no_field_out() -> None:
-    for message, form in wire._OWN_FORMS.items():
+    for message, form in [(each.message, each.form) for each in DEFAULT if each.form]:
         kind, packed_kind = (getattr(one, "__origin__", one) for one in (message, form))
         assert kind.__struct_fields__ == packed_kind.__struct_fields__
         assert kind.__struct_config__.tag == packed_kind.__struct_config__.tag

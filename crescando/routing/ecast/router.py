@@ -374,7 +374,9 @@ class Router(Generic[C]):
         self._broadcast_wake_at_s = result.wake_at_s
         self._out.send += result.send
         if result.stop:
-            self._out.stop = self._out.stop or result.stop
+            # Consensus detects a divergent digest, but does not know which plug-in produced it.
+            named = str(getattr(self.mseq.config, "plugin", "routing plug-in"))
+            self._out.stop = self._out.stop or result.stop.replace("routing plug-in", named)
         if result.install is not None:
             self._install(*result.install)
             self.broadcast.attest(result.install[0], self.mseq.config.digest())

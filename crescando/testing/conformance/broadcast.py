@@ -28,10 +28,14 @@ from __future__ import annotations
 import random
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 from crescando.consensus.base import AtomicBroadcast
 from crescando.consensus.membership import Change
+from crescando.consensus.multipaxos.timing import PaxosTiming
+from crescando.consensus.plugin import ConsensusContext, create_member
 from crescando.consensus.quorum import Membership
+from crescando.registry import Choice, select
 from crescando.testing.conformance.member import ATTEST_EVERY, MemberProcess
 from crescando.testing.conformance.rules import ConformanceError
 from crescando.testing.conformance.stage import Stage
@@ -79,6 +83,20 @@ class BroadcastSubject:
     changes: bool = True
     attests: bool = True
     settle_s: float = 15.0
+
+    @classmethod
+    def of(
+        cls, consensus: Choice, timing: PaxosTiming | None = None, **capabilities: Any
+    ) -> BroadcastSubject:
+        """Return the subject of a consensus plug-in, whose members are created as in a store."""
+        plugin = select("consensus", consensus)
+        # The tests partition members briefly and expect them to stay in the group.
+        used = timing or PaxosTiming(removal_s=60.0)
+
+        def make(me: ProcessId, members: Membership, rng: random.Random) -> AtomicBroadcast[bytes]:
+            return create_member(plugin, ConsensusContext(me, members, rng, used))
+
+        return cls(make, **{"window": used.window, **capabilities})
 
 
 Law = Callable[[BroadcastSubject, int], None]

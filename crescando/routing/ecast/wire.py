@@ -1,0 +1,143 @@
+"""The wire declarations of E-Cast. Frequent messages travel in a packed form with the same tag."""
+
+from __future__ import annotations
+
+from typing import TypeVar
+
+import msgspec
+
+from crescando.consensus.base import Ballot
+from crescando.process import Declaration
+from crescando.routing.ecast.messages import (
+    Batch,
+    ConfigRequest,
+    ConfigState,
+    Confirm,
+    Deliver,
+    DeliverRead,
+    Expelled,
+    Fenced,
+    Hello,
+    Inject,
+    Lease,
+    LeaseRequest,
+    Outdated,
+    Pulse,
+    Quorum,
+    ReadRefused,
+    Resume,
+    Route,
+    Routers,
+    Stable,
+    StableUpTo,
+    Welcome,
+)
+from crescando.routing.packed import (
+    PackedDelivery,
+    PackedSubmission,
+    pack_delivery,
+    pack_submission,
+    unpack_delivery,
+    unpack_submission,
+)
+from crescando.types import ProcessId
+
+V = TypeVar("V")
+
+
+class PackedBatch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
+    """The wire form of a `Batch`."""
+
+    submissions: tuple[PackedSubmission, ...]
+
+
+class _Route(msgspec.Struct, frozen=True, array_like=True, tag="route"):
+    submission: PackedSubmission
+
+
+class _Inject(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
+    reads: PackedSubmission
+    seen: int
+    written: int
+
+
+class _Deliver(msgspec.Struct, frozen=True, array_like=True, tag="deliver"):
+    ballot: Ballot
+    instance: int
+    previous: int
+    last: int
+    parts: tuple[PackedDelivery, ...]
+
+
+class _DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-read"):
+    ballot: Ballot
+    position: int
+    previous: int
+    parts: tuple[PackedDelivery, ...]
+
+
+def pack_batch(value: V) -> V | PackedBatch:
+    """Pack a batch; return any other value unchanged."""
+    return PackedBatch(tuple(map(pack_submission, value.submissions))) if isinstance(value, Batch) else value
+
+
+def unpack_batch(value: V) -> V | Batch:
+    """Reverse `pack_batch`."""
+    return (
+        Batch(tuple(map(unpack_submission, value.submissions))) if isinstance(value, PackedBatch) else value
+    )
+
+
+def _leader(message: Deliver | DeliverRead | Pulse) -> ProcessId:
+    return message.ballot.node
+
+
+_TO_ROUTER = [(role, "router") for role in ("client", "storage", "super")]
+_FROM_ROUTER = [(router, role) for role, router in _TO_ROUTER]
+
+MESSAGES = (
+    *(Declaration(kind, _TO_ROUTER) for kind in (Hello, Resume, Fenced, Confirm, ConfigRequest)),
+    *(
+        Declaration(kind, _FROM_ROUTER)
+        for kind in (Welcome, Routers, Stable, Expelled, Outdated, ConfigState, Quorum)
+    ),
+    Declaration(StableUpTo, [("router", "router")]),
+    Declaration(LeaseRequest, [("storage", "router")]),
+    Declaration(Lease, [("router", "storage")]),
+    Declaration(ReadRefused, [*_FROM_ROUTER, ("storage", "client")]),
+    Declaration(Pulse, _FROM_ROUTER, sender=_leader),
+    Declaration(
+        Route,
+        _TO_ROUTER,
+        sender=lambda m: m.submission.sender,
+        form=_Route,
+        pack=lambda m: _Route(pack_submission(m.submission)),
+        unpack=lambda m: Route(unpack_submission(m.submission)),
+    ),
+    Declaration(
+        Inject,
+        [("client", "router")],
+        sender=lambda m: m.reads.sender,
+        form=_Inject,
+        pack=lambda m: _Inject(pack_submission(m.reads), m.seen, m.written),
+        unpack=lambda m: Inject(unpack_submission(m.reads), m.seen, m.written),
+    ),
+    Declaration(
+        Deliver,
+        _FROM_ROUTER,
+        sender=_leader,
+        form=_Deliver,
+        pack=lambda m: _Deliver(m.ballot, m.instance, m.previous, m.last, tuple(map(pack_delivery, m.parts))),
+        unpack=lambda m: Deliver(
+            m.ballot, m.instance, m.previous, m.last, tuple(map(unpack_delivery, m.parts))
+        ),
+    ),
+    Declaration(
+        DeliverRead,
+        _FROM_ROUTER,
+        sender=_leader,
+        form=_DeliverRead,
+        pack=lambda m: _DeliverRead(m.ballot, m.position, m.previous, tuple(map(pack_delivery, m.parts))),
+        unpack=lambda m: DeliverRead(m.ballot, m.position, m.previous, tuple(map(unpack_delivery, m.parts))),
+    ),
+)
