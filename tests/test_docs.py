@@ -58,7 +58,7 @@ def test_blocks_of_a_page_run(page: Path) -> None:
 
 
 def test_the_pages_that_must_have_examples_have_some() -> None:
-    assert {"README.md", "tutorial.md", "plugins.md"} <= {page.name for page in WITH_BLOCKS}
+    assert {"README.md", "tutorial.md", "partitioner.md"} <= {page.name for page in WITH_BLOCKS}
 
 
 def test_failing_block_fails_with_the_line_of_the_page() -> None:
