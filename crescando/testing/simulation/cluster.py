@@ -130,6 +130,12 @@ class SimulatedCluster(World):
         self._engine = engine
         self._start()
 
+    @property
+    def first_config(self) -> Rubberband:
+        """The configuration that the cluster started with."""
+        assert isinstance(self.assembly.config, Rubberband)
+        return self.assembly.config
+
     # Building.
 
     def _genesis(self) -> Rubberband:
@@ -380,7 +386,7 @@ class SimulatedCluster(World):
 
     def rings(self) -> tuple[Ring, ...]:
         """Give the ring that is, and those that it may become by what is under way."""
-        return (self.assembly.config.ring,)
+        return (self.first_config.ring,)
 
     def _accused(self) -> set[ProcessId]:
         """Give whomever a super has ever voted for failed: the vote may be on its way for long."""

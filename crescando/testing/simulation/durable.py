@@ -215,7 +215,7 @@ def _recovered(world: DurableCluster, outage: Outage, engine: Callable[[], Engin
     config = store.assembly.config
     rows = [
         row
-        for me in config.ring.processes
+        for me in store.assembly.names.storages
         for row in answered(store.storage(me)[0], world.workload, config.owned_arcs(me))
     ]
     return set(rows) if len(rows) == spec.replication * len(set(rows)) else None

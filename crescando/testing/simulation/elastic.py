@@ -178,7 +178,7 @@ class ElasticCluster(SimulatedCluster):
         routers = [self.nodes[router].core for router in self.alive("router")]
         known = [router for router in routers if isinstance(router, Router)]
         if not known:
-            return self.assembly.config
+            return self.first_config
         furthest = max(known, key=lambda router: router.broadcast.learned)
         config = furthest.mseq.config
         assert isinstance(config, Rubberband)

@@ -147,7 +147,7 @@ def judge_cluster(
     )
     q = judge_order(learned, view(world.assembly.config), judge)
     world.before_judging(q)
-    layouts = layouts_of(q, world.assembly.config)
+    layouts = layouts_of(q, world.first_config)
     correct = {
         process for process, node in world.nodes.items() if node.is_alive and process not in q.suspected
     }
