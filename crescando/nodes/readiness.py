@@ -8,8 +8,9 @@ from __future__ import annotations
 from typing import Any, cast
 
 from crescando.administration.status import healing_obstacle
+from crescando.consensus.membership import Memberships
 from crescando.consensus.multipaxos.replica import Replica
-from crescando.nodes.inspection import lead_of
+from crescando.nodes.inspection import lead_of, stands_by
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.roles.supervisor.core import Super
@@ -27,6 +28,11 @@ NO_LEADER = "cannot reach a majority of the routers"
 def readiness_of(core: ProcessCore) -> str:
     """Return why a running process is not ready, or an empty string."""
     if isinstance(core, Router):
+        if not isinstance(getattr(core.broadcast, "memberships", None), Memberships):
+            # A consensus plug-in reports only its members and its leader.
+            if core.me not in core.broadcast.membership.members:
+                return "" if stands_by(core) else "joining the router group"
+            return NO_LEADER if core.broadcast.leader is None else ""
         # It may also be a proxy that forwards to a replica.
         return router_readiness(cast("Replica[Any]", core.broadcast))
     assert isinstance(core, Storage | Super)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from crescando.administration.status import changes_of
-from crescando.errors import DeadlineError, SpecError
+from crescando.errors import DeadlineError, PluginError, SpecError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.health import Health
 from crescando.nodes.readiness import ROUTERS_MIN
@@ -117,6 +117,9 @@ class RollingRestart:
         ]
         if process is None:
             raise SpecError(f"{seat.node} is not running; start it with: crescando up --node {seat.node}")
+        for node in health.nodes:
+            if node.seat == seat and node.described is not None and node.described.change_refusal:
+                raise PluginError(f"refusing to restart {seat.node}: {node.described.change_refusal}")
         if process in routers and len(routers) < ROUTERS_MIN:
             problem = f"the routers would lose their majority; run at least {ROUTERS_MIN} routers"
         elif not config.owned_arcs(process):

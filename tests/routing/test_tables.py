@@ -200,7 +200,7 @@ def test_transactions_need_the_same_writable_nodes(store):
     with pytest.raises(PluginError, match="frozen"):
         write(3, "a12", "b12")
     with pytest.raises(PluginError, match="frozen"):
-        store.begin_load("b12")
+        store.begin_load("b12", job="first")
     assert list(map(counts, tables)) == [{1}, {1}, {0}]
 
 

@@ -83,3 +83,16 @@ def test_flights_as_separate_processes(tmp_path):
     with launched(tmp_path, settings) as store:
         check_flights(store)
         assert nodes(store, "flights") == ["s2"]
+
+
+def test_reopening_restores_failed_replicas_and_assignments(tmp_path):
+    with opened(tmp_path) as store:
+        create(store, "x")
+        store.cluster.command("expel", "s1")
+        store.cluster.command("assign", "w", "s3")
+        store.table("x").insert({"id": ["later"]}).result()
+    with opened(tmp_path) as store:
+        create(store, "w")
+        assert (nodes(store, "w"), nodes(store, "x")) == (["s3"], ["s1", "s2"])
+        store.cluster.command("expel", "s2")
+        assert store.table("x").select(order_by="id").rows() == [("later",), ("x",)]
