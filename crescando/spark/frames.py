@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Any
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket
 from crescando.client.expressions.expression import Expr
 from crescando.errors import CrescandoError, PluginError, SpecError
-from crescando.registry import Choice
-from crescando.schema import Partition, select_partition
+from crescando.registry import Choice, Factory, select
+from crescando.schema import CustomPartition, Partition, select_partition
 from crescando.spark.connections import Place
 from crescando.spark.options import (
     CLIENT,
@@ -124,7 +124,12 @@ def load(
     try:
         with _told_by_spark(), kept_alive(options, ticket):
             task = partial(
-                _staged, options.place, ticket.encode(), df.columns, options.timeout_s, partition=partition
+                _staged,
+                options.place,
+                ticket.encode(),
+                df.columns,
+                options.timeout_s,
+                factories=_uninstalled(partition),
             )
             rows = numbered(df).mapInArrow(task, _RECEIPTS).collect()
         return commit(options, ticket, [Staged(row[0], bytes(row[1]), row[2]) for row in rows])
@@ -134,17 +139,27 @@ def load(
         raise
 
 
+def _uninstalled(partition: Partition | Choice | None) -> list[tuple[str, Factory]]:
+    """Return the partitioner factory that must be sent to the tasks, if any, with its qualified name."""
+    selected = select_partition(partition)
+    if isinstance(selected, CustomPartition) and ":" in selected.plugin.name:
+        return [(selected.plugin.name.partition(":")[2], selected.plugin.factory)]
+    return []
+
+
 def _staged(
     place: Place,
     ticket: bytes,
     names: list[str],
     timeout_s: float | None,
     batches: Iterable[Any],
-    partition: Partition | Choice | None = None,
+    factories: Iterable[tuple[str, Factory]] = (),
 ) -> Iterator[Any]:
     import pyarrow as pa
 
-    select_partition(partition)  # Registers a factory that Spark shipped with the task.
+    for qualified_name, factory in factories:
+        factory.__qualname__ = qualified_name  # It names the plug-in, and pickling by value loses it.
+        select("partitioner", factory)
     named = (batch.rename_columns(names) for batch in batches)
     staged = stage(place, LoadTicket.decode(ticket), named, timeout_s)
     yield pa.RecordBatch.from_arrays(

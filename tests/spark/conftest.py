@@ -18,6 +18,7 @@ import pytest
 
 from crescando.nodes.doctor import java
 from crescando.warming import VARIABLE
+from tests.client.partitioners import distribution
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -93,12 +94,13 @@ def spark(tmp_path_factory: pytest.TempPathFactory) -> Iterator[SparkSession]:
         # Plans are small; compiling them costs more than it saves.
         "spark.sql.codegen.wholeStage": "false",
     }
+    plugins = distribution(folder / "plugins", "stripes")
     with pytest.MonkeyPatch.context() as patch:
         patch.setenv(VARIABLE, "numpy")
         patch.setenv("PYSPARK_PYTHON", sys.executable)
         patch.setenv("PYSPARK_DRIVER_PYTHON", sys.executable)
         patch.setenv("SPARK_LOCAL_IP", "127.0.0.1")
-        patch.setenv("PYTHONPATH", os.pathsep.join([str(HERE.parent.parent), *sys.path[1:]]))
+        patch.setenv("PYTHONPATH", os.pathsep.join([str(HERE.parent.parent), str(plugins), *sys.path[1:]]))
         builder = configure(SparkSession.builder.master("local[2,3]").appName("crescando"))
         for name, value in settings.items():
             builder = builder.config(name, value)

@@ -111,5 +111,4 @@ def key_of(schema: TableSchema, rejection: Rejection) -> tuple[object, ...]:
     if not schema.primary_key:
         return tuple(rejection.key)
     kinds = [schema.column(name).type for name in schema.primary_key]
-    # An engine may append the ring position.
-    return tuple(python_value(kind, value) for kind, value in zip(kinds, rejection.key, strict=False))
+    return tuple(python_value(kind, value) for kind, value in zip(kinds, rejection.key, strict=True))
