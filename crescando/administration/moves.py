@@ -25,9 +25,9 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.composition.backend import LoopBackend
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.control import DropChange, MessageId
+from crescando.routing.happenings import Dropped, Ended
 from crescando.routing.rubberband.changes import Change
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.happenings import Dropped, Ended
 from crescando.routing.rubberband.keyspace import (
     Contract,
     Expand,

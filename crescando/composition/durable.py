@@ -18,6 +18,7 @@ from crescando.engine.base import Engine
 from crescando.errors import PluginError
 from crescando.registry import Plugin, select
 from crescando.roles.storage.persistence import Journal
+from crescando.routing.placement import rule_of
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.store import StoreConfig
 from crescando.spec import ClusterSpec
@@ -40,8 +41,13 @@ def resumed(spec: ClusterSpec, state: State, position: int, nodes: Collection[st
             genesis = Rubberband.found(components.founding(spec, kept, names.supers), list(placed.values()))
             storages = kept
     genesis = genesis or components.make_config(spec, storages, names.supers)
+    config = with_state(genesis, state)
+    if components.placement is not None:
+        # New options must not move stored rows out of their region.
+        for problem in filter(None, map(rule_of(components.placement).table_refusal, config.tables)):
+            raise PluginError(problem)
     # Hidden row keys contain log positions, so positions must never repeat.
-    assembly = Assembly(spec, config=with_state(genesis, state), learned=max(0, instance_of(position)))
+    assembly = Assembly(spec, config=config, learned=max(0, instance_of(position)))
     assembly.names = replace(names, storages=storages)
     return assembly
 

@@ -15,7 +15,7 @@ from crescando.engine.write_results import Written
 from crescando.protocol.pins import PinAnswer, PinQuestion
 from crescando.protocol.requests import Explanation
 from crescando.routing.batch import Delivery
-from crescando.routing.rubberband.happenings import Event
+from crescando.routing.happenings import Event
 from crescando.types import KeyRange, Number, ProcessId, Scope
 
 Numbers = Annotated[tuple[Number, ...], msgspec.Meta(max_length=1 << 20)]

@@ -78,7 +78,7 @@ def launched(folder: Path | str, settings: str, **options: Any) -> Iterator[Stor
             if launcher.poll() is not None or time.monotonic() > deadline_s:
                 raise CrescandoError(f"the cluster did not start:\n{output.read_text()}")
             time.sleep(0.05)
-        options = {"client": "admin", "connect_s": TIMEOUT_S, "timeout_s": TIMEOUT_S} | options
+        options = {"client": "admin", "connect_s": TIMEOUT_S, "timeout_s": TIMEOUT_S, **options}
         url = f"crescando://{','.join(addresses[: file.spec.routers])}"
         with connect(url, tls=folder / file.certificates, **options) as store:
             yield store
@@ -110,7 +110,8 @@ def check_flights(store: Session, rows: int | None = 2000, **options: Any) -> Ta
         If a result differs.
     """
     columns = _flights(rows)
-    table = store.create_table("flights", like=columns, **({"primary_key": "id"} | options))
+    options.setdefault("primary_key", "id")
+    table = store.create_table("flights", like=columns, **options)
     table.insert(columns).result()
     with closing(sqlite3.connect(":memory:")) as reference:
         reference.execute(f"CREATE TABLE flights ({', '.join(columns)})")

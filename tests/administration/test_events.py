@@ -16,7 +16,7 @@ from crescando.errors import ClosedError, CrescandoError
 from crescando.protocol.messages import Watched
 from crescando.roles.supervisor.history import EVENTS_MAX, History
 from crescando.routing.control import MessageId
-from crescando.routing.rubberband.happenings import Dropped, Ended, Event, Happening, Joined, TableChanged
+from crescando.routing.happenings import Dropped, Ended, Event, Happening, Joined, TableChanged
 from crescando.types import ProcessId
 from tests.scale import scaled
 

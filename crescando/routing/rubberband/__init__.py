@@ -20,9 +20,9 @@ from crescando.routing.control import (
     Trust,
     encode_message,
 )
+from crescando.routing.membership import Membership
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.keyspace import Contract, Copy, Expand, Rebalance, Replace, Transformation
-from crescando.routing.rubberband.membership import Membership
 from crescando.routing.rubberband.messages import ConfigMessage, Reconfigure, decode_message
 from crescando.routing.rubberband.ring import Ring
 

@@ -21,6 +21,7 @@ import msgspec
 from crescando.errors import SpecError
 from crescando.routing.base import Refusal
 from crescando.routing.control import MessageId
+from crescando.routing.membership import Membership
 from crescando.routing.rubberband.keyspace import (
     Contract,
     Copy,
@@ -31,7 +32,6 @@ from crescando.routing.rubberband.keyspace import (
     Transformation,
     transformed,
 )
-from crescando.routing.rubberband.membership import Membership
 from crescando.routing.rubberband.messages import Reconfigure
 from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId

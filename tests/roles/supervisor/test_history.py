@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from crescando.protocol.messages import Watch, Watched
 from crescando.roles.supervisor.history import EVENTS_MAX, TOLD_MAX, WATCHERS_MAX, History
-from crescando.routing.rubberband.happenings import Event, Failed, Joined
+from crescando.routing.happenings import Event, Failed, Joined
 from crescando.types import ProcessId
 from tests.routing.worlds import storage
 

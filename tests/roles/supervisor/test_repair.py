@@ -8,9 +8,9 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.roles.supervisor.repair import Healer, HealingPolicy
+from crescando.routing.membership import Membership
 from crescando.routing.rubberband import Reconfigure, Replace, Rubberband
 from crescando.routing.rubberband.healing import NEVER, RingHealer
-from crescando.routing.rubberband.membership import Membership
 from crescando.routing.rubberband.planner import make_plan
 from crescando.types import ProcessId
 from tests.roles.supervisor.healing_walk import Walk

@@ -8,6 +8,19 @@ from dataclasses import dataclass, field
 import pytest
 
 from crescando.routing.base import Refusal
+from crescando.routing.happenings import (
+    Available,
+    Began,
+    Dropped,
+    Ended,
+    Failed,
+    Happening,
+    Joined,
+    Left,
+    Readied,
+    TableChanged,
+    Unavailable,
+)
 from crescando.routing.rubberband import (
     Contract,
     CreateTable,
@@ -24,19 +37,6 @@ from crescando.routing.rubberband import (
     Rubberband,
     Suspect,
     Trust,
-)
-from crescando.routing.rubberband.happenings import (
-    Available,
-    Began,
-    Dropped,
-    Ended,
-    Failed,
-    Happening,
-    Joined,
-    Left,
-    Readied,
-    TableChanged,
-    Unavailable,
 )
 from crescando.routing.rubberband.history import AFTERWARDS, happenings_of
 from crescando.routing.rubberband.keyspace import Transformation, transformed

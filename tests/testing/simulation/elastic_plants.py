@@ -17,10 +17,10 @@ from crescando.roles.storage.bulk.migration_receiver import Incoming
 from crescando.roles.storage.bulk.migration_worker import Areas, EndCopy, Recut, TakeImage, _Area
 from crescando.roles.storage.cycles import Execution
 from crescando.routing.base import Refusal
+from crescando.routing.membership import Membership
 from crescando.routing.rubberband import config as config_module
 from crescando.routing.rubberband.admission import admitted
 from crescando.routing.rubberband.config import Rubberband
-from crescando.routing.rubberband.membership import Membership
 from crescando.routing.rubberband.messages import Reconfigure, decode_message
 from crescando.scopes import common, cut, merged, subtract
 

@@ -8,8 +8,8 @@ from functools import partial
 import pytest
 
 from crescando.roles.supervisor.core import Super
+from crescando.routing.membership import Membership
 from crescando.routing.rubberband import Rubberband
-from crescando.routing.rubberband.membership import Membership
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.judge import ConfigJudge, judge_order
 from crescando.testing.simulation.cluster import SimulatedCluster

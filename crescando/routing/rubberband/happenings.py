@@ -1,1 +1,0 @@
-from crescando.routing.happenings import *  # noqa: F403

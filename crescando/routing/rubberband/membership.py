@@ -1,1 +1,0 @@
-from crescando.routing.membership import *  # noqa: F403
