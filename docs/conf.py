@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from dataclasses import MISSING, fields
 from pkgutil import resolve_name
 from typing import Any
@@ -55,5 +56,15 @@ def _literal(value: Any) -> str:
     return f"{value:_}" if type(value) is int else repr(value)
 
 
+def _split_attributes(app: Sphinx, what: str, name: str, obj: Any, options: Any, lines: list[str]) -> None:
+    """Give each name in ``a, b : type`` its own entry; Sphinx would take ``a`` for a type."""
+    head, title, rest = "\n".join(lines).partition("Attributes\n---")
+    entry = re.compile(r"^(\w+(?:, \w+)+)( : .*(?:\n .*)*)", re.MULTILINE)
+    rest = entry.sub(lambda found: "\n".join(each + found[2] for each in found[1].split(", ")), rest)
+    if title:
+        lines[:] = (head + title + rest).split("\n")
+
+
 def setup(app: Sphinx) -> None:
+    app.connect("autodoc-process-docstring", _split_attributes, priority=400)
     app.add_directive("defaults", Defaults)
