@@ -124,6 +124,10 @@ slow-reader: $(READY) ## Check that a stalled client does not delay others
 
 ##@ Benchmarks (BENCH=--quick shortens a run)
 
+bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreSQL and the last release
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.application $(BENCH)
+
 bench-engine: $(READY) ## Shared scans against DataFrame libraries, column stores and row stores
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.engine $(BENCH)

@@ -69,6 +69,8 @@ def folder() -> Path:
     paths and modification times are included because numba ignores its cache when they
     change. Numba itself distinguishes processor models within the directory.
     """
+    if fixed := os.environ.get("CRESCANDO_KERNEL_CACHE"):
+        return Path(fixed)
     sources = Path(kernels.__file__).resolve().parent
     digest = hashlib.blake2b(digest_size=8)
     for source in sorted(sources.glob("*.py")):
@@ -139,6 +141,9 @@ def load(place: Path) -> None:
     before, settings.CACHE_DIR = settings.CACHE_DIR, str(place)
     try:
         from crescando.engine.kernels.compiled import KERNELS
+
+        for source in sorted(Path(kernels.__file__).parent.glob("*_compiled.py")):
+            importlib.import_module(f"{kernels.__name__}.{source.stem}")
     finally:
         settings.CACHE_DIR = before
     kernels.use(KERNELS)

@@ -59,7 +59,7 @@ def _literal(value: Any) -> str:
 def _split_attributes(app: Sphinx, what: str, name: str, obj: Any, options: Any, lines: list[str]) -> None:
     """Give each name in ``a, b : type`` its own entry; Sphinx would take ``a`` for a type."""
     head, title, rest = "\n".join(lines).partition("Attributes\n---")
-    entry = re.compile(r"^(\w+(?:, \w+)+)( : .*(?:\n .*)*)", re.MULTILINE)
+    entry = re.compile(r"^(\w+(?:, \w+)+)((?: : .*)?$(?:\n .*)*)", re.MULTILINE)
     rest = entry.sub(lambda found: "\n".join(each + found[2] for each in found[1].split(", ")), rest)
     if title:
         lines[:] = (head + title + rest).split("\n")

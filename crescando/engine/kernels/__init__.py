@@ -11,8 +11,14 @@ Reading order: base, plain, compiled.
 
 from __future__ import annotations
 
+import sys
+from collections.abc import Callable
+from typing import Any, TypeVar
+
 from crescando.engine.kernels import coding, counting, plain, posting, searching, texts
 from crescando.engine.kernels.base import Kernels
+
+F = TypeVar("F", bound=Callable[..., Any])
 
 _PLAIN = Kernels(
     name="numpy",
@@ -52,6 +58,14 @@ _active = _PLAIN
 def active() -> Kernels:
     """Give the kernels in use."""
     return _active
+
+
+def selected(kernel: F) -> F:
+    """Return a NumPy kernel, or its namesake in ``<its module>_compiled`` if the compiled set is in use."""
+    if _active is _PLAIN:
+        return kernel
+    compiled: F = getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)
+    return compiled
 
 
 def use(kernels: Kernels | None) -> None:
