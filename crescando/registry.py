@@ -142,6 +142,11 @@ def _load(kind: str, name: str) -> Any:
 @cache
 def _import(kind: str, name: str) -> Any:
     found = {each.value: each for each in _entry_points(kind) if each.name == name}
+    if not found and ":" in name:
+        raise PluginError(
+            f"{kind} plug-in {name!r} is not installed, because it was passed as a class; call "
+            f"crescando.registry.select({kind!r}, {name.rpartition(':')[2]}) first in this program"
+        )
     if not found:
         names = ", ".join(each.name for each in installed(kind)) or "none"
         raise PluginError(
