@@ -22,7 +22,7 @@ from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
-from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Shape, Term
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Kind, Parameter, Row, Shape, Term
 from crescando.errors import (
     InvariantError,
     KeyUpdateError,
@@ -141,23 +141,25 @@ _PYTHON_TYPES: dict[DataType, tuple[type, ...]] = {
 
 
 def _validate_scalar(parameter: Parameter, value: Any) -> None:
-    if value is None:
+    if value is None or fits(parameter.type, value):
         return
-    accepted = _PYTHON_TYPES.get(parameter.type, (int,))
-    if type(value) not in accepted:
+    if type(value) not in _PYTHON_TYPES.get(parameter.type, (int,)):
         raise TypeMismatchError(
             f"parameter {parameter.index} is {type(value).__qualname__}, not {parameter.type.value}"
         )
-    if accepted == (int,):
-        bounds = np.iinfo(PHYSICAL[parameter.type])
-        fits = bounds.min <= value <= bounds.max
-        if parameter.type.is_decimal:
-            fits = abs(value) < 10**parameter.type.precision
-        if not fits:
-            raise TypeMismatchError(f"parameter {parameter.index} does not fit {parameter.type.value}")
-    # A float32 is one already; a longer float is compared as a float64, and rounded by a cast.
-    if parameter.type is DataType.FLOAT32 and not is_single(value):
-        raise TypeMismatchError(f"parameter {parameter.index} does not fit {parameter.type.value}")
+    raise TypeMismatchError(f"parameter {parameter.index} does not fit {parameter.type.value}")
+
+
+def fits(kind: DataType, value: Any) -> bool:
+    """Whether a Python object is a physical value of a type, other than NULL."""
+    if type(value) not in _PYTHON_TYPES.get(kind, (int,)):
+        return False
+    if type(value) is not int:
+        # A longer float is compared as a float64, and rounded by a cast.
+        return kind is not DataType.FLOAT32 or is_single(value)
+    if kind.is_decimal:
+        return bool(abs(value) < 10**kind.precision)
+    return value >> 8 * PHYSICAL[kind].itemsize - 1 in (0, -1)
 
 
 def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: tuple[Any, ...]) -> None:
@@ -170,6 +172,11 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
     StatementError
         If they are not of its types, or of different lengths.
     """
+    row: object = parameters
+    if type(row) is Row and not carries_positions(schema):
+        types = {column.id: column.type for column in schema.columns}
+        if row.types == tuple(map(types.get, column_ids)):
+            return
     length = None
     if parameters and carries_positions(schema):
         parameters, positions = parameters[:-1], parameters[-1]

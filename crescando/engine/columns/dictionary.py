@@ -20,7 +20,7 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.pages import with_room
 from crescando.engine.columns.string_heap import NARROW_BYTES, Text, Texts, narrowed, offsets_of
-from crescando.engine.kernels.borders import LENGTH_MAX, end_of, group_bytes, note_texts
+from crescando.engine.kernels.borders import GROUP, GROUP_BYTES, LENGTH_MAX, group_bytes, note_texts
 from crescando.engine.kernels.texts import HEAP_ROOM, load_prefixes, sort_slices
 from crescando.errors import InvariantError
 
@@ -133,7 +133,19 @@ class Pool:
     @property
     def _end(self) -> int:
         """Where in the heap the next text will begin."""
-        return end_of(self._offsets, self._n_texts)
+        return self._start(self._n_texts)
+
+    def _start(self, code: int) -> int:
+        if self._offsets.itemsize > 1:
+            return int(self._offsets.item(code))
+        at, anchor = code // GROUP * GROUP_BYTES, GROUP_BYTES - GROUP
+        group = self._offsets[at : at + anchor + code % GROUP].tobytes()
+        return int.from_bytes(group[:anchor], "little") + sum(group[anchor:])
+
+    def take_one(self, code: int) -> Texts:
+        """Return a copy of one string."""
+        start, stop = self._start(code), self._start(code + 1)
+        return Texts(self._heap[start:stop].copy(), np.array((0, stop - start), np.uint32), self.binary)
 
     def take(self, codes: NDArray[Any]) -> Texts:
         """Give the texts of some codes, copied."""
@@ -160,10 +172,10 @@ class Pool:
     def n_bytes(self) -> int:
         """What the pool takes in memory: texts, hash table and order as far as they are used."""
         n = self._n_texts
-        is_grouped = self._offsets.dtype == np.uint8
+        is_grouped = self._offsets.itemsize == 1
         used = self._end + (group_bytes(n) if is_grouped else n * self._offsets.itemsize)
-        order = (*self._sorted, self._ranks)
-        return used + self._table.nbytes + sum(array.nbytes for array in order)
+        order, prefixes = self._sorted
+        return used + self._table.nbytes + order.nbytes + prefixes.nbytes + self._ranks.nbytes
 
     def expect(self, n_more: int) -> None:
         """Make room in the hash table for about so many texts more, instead of little by little."""
@@ -285,7 +297,16 @@ class Pool:
 
     def find(self, text: Text) -> int:
         """Give a text's code, or -1."""
+        if isinstance(text, str) and not self.binary and text.isascii():
+            heap = np.frombuffer(text.encode(), np.uint8)
+            starts, lengths = np.zeros(1, np.int64), np.array((len(heap),), np.int64)
+            return int(self._find(heap, starts, lengths, hash_texts(heap, starts, lengths)).item(0))
         return int(self.find_texts(Texts.of((text,)))[0])
+
+    def intern_one(self, text: Text) -> int:
+        """Return the code of a string, adding it if it is new."""
+        code = self.find(text)
+        return code if code >= 0 else int(self.intern((text,))[0])
 
     def find_texts(self, texts: Texts) -> I64:
         """Give the code of each text of a list, or -1."""

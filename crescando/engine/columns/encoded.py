@@ -40,6 +40,10 @@ class Packed(ABC):
     def __getitem__(self, rows: NDArray[Any] | slice) -> NDArray[Any]:
         """Give the values of some rows, copied."""
 
+    def item(self, row: int) -> Any:
+        """Return the value of one row as a Python number."""
+        return self[np.array([row])].item(0)
+
     @abstractmethod
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
         """Give the arrays that it lies in, and how many bytes of each the first rows take."""
@@ -86,9 +90,16 @@ class Bits(Packed):
         unpacked = np.unpackbits(self.packed[first : -(-stop // 8)], bitorder="little")
         return unpacked[start - 8 * first : max(stop, start) - 8 * first].view(np.bool_)
 
+    def item(self, row: int) -> bool:
+        """Return the bit of one row."""
+        return bool(self.packed.item(row >> 3) >> (row & 7) & 1)
+
     def put(self, rows: I64 | slice, values: Mask | None) -> None:
         """Write the bits of some rows, or set them if no values are given."""
         if not isinstance(rows, slice):
+            held = self[rows]
+            if not np.count_nonzero(~held if values is None else held != values):
+                return
             places, bit = rows >> 3, np.uint8(1) << (rows & 7).astype(np.uint8)
             kept = bit if values is None else np.where(values, bit, np.uint8(0))
             np.bitwise_and.at(self.packed, places, ~bit)

@@ -69,6 +69,33 @@ class Narrowed(Packed):
         kernels.active().take_bytes(self.numbers, places, self.base, max(self.scale, 1), values)
         return values if self.scale > 0 else _divided(values, self.scale)
 
+    def item(self, row: int) -> Any:
+        """Return the value of one row as a Python number."""
+        if self.numbers.ndim == 1:
+            number = self.numbers.item(row)
+        else:
+            number = int.from_bytes(self.numbers[row].tobytes(), "little", signed=True)
+        if self.scale < 0:
+            return number / -self.scale
+        half = 1 << 8 * self.dtype.itemsize - 1
+        return (self.base + self.scale * number + half) % (2 * half) - half
+
+    def put(self, row: int, value: Any) -> bool:
+        """Write one value in place if it fits the encoding, and return whether it did."""
+        if value is None:
+            number = rest = 0
+        elif self.scale > 0:
+            number, rest = divmod(value - self.base, self.scale)
+        else:
+            number = round(value * -self.scale) if abs(value) < 1 << 31 else 0
+            rest = (number / -self.scale).hex() != value.hex()  # Distinguishes the two zeros.
+        numbers = self.numbers
+        width = numbers.strides[0]
+        if rest or number >> 8 * width - 1 not in (0, -1):
+            return False
+        numbers[row] = number if numbers.ndim == 1 else tuple(number.to_bytes(width, "little", signed=True))
+        return True
+
     def widen(self, numbers: Numbers, into: NDArray[Any]) -> None:
         """Write the values that some numbers stand for."""
         if self.scale < 0:

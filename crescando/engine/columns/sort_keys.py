@@ -28,6 +28,12 @@ Mask = NDArray[np.bool_]
 KEY_MIN, KEY_MAX = -(1 << 63), (1 << 63) - 1
 
 
+def expand(starts: I64, counts: I64) -> I64:
+    """Return the ranges ``start:start + count``, end to end."""
+    shifts: I64 = (starts + counts - counts.cumsum()).repeat(counts)
+    return shifts + np.arange(len(shifts))
+
+
 def float_keys(values: NDArray[Any]) -> I64:
     """Map floats to integers in the same order: IEEE bits with negatives mirrored."""
     wide = values.astype(np.float64) + 0.0  # Adding zero turns -0.0 into 0.0.

@@ -9,6 +9,7 @@ of that array first, once (copy on write); rows behind them are nobody's yet.
 from __future__ import annotations
 
 import weakref
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -24,6 +25,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Gathering
 from crescando.engine.expressions.values import Value
 from crescando.engine.statement.arcs import lie_in
+from crescando.engine.storage.locator import Locator
 from crescando.schema import DataType
 from crescando.types import Scope
 
@@ -148,7 +150,7 @@ class Segment(Stored):
         Columns of codes.
     """
 
-    __slots__ = ("_kinds", "_n_touched", "_stills", "arc", "capacity", "coded")
+    __slots__ = ("_kinds", "_locator", "_n_touched", "_sizes", "_stills", "arc", "capacity", "coded")
 
     def __init__(
         self, arc: int, capacity: int, types: dict[int, DataType], placing: Placing | None = None
@@ -167,6 +169,9 @@ class Segment(Stored):
         self.n_dead = 0
         self._n_touched = 0
         self._stills: tuple[weakref.ref[Still], ...] = ()
+        self._locator: Locator | None = None
+        self._sizes: list[tuple[int, int]] = []
+        """Cached row count and bytes. Replaced after a change, so a racing reader fills the old list."""
 
     @classmethod
     def of_still(cls, still: Still, arc: int, coded: set[int]) -> Segment:
@@ -180,6 +185,7 @@ class Segment(Stored):
         segment.coded = coded
         segment._kinds = {}
         segment._stills = ()
+        segment._locator, segment._sizes = None, []
         return segment
 
     def _lane(self, kind: DataType) -> Narrowed | NDArray[Any]:
@@ -199,12 +205,57 @@ class Segment(Stored):
         return {id(array) for array, _ in self._parts(0)}
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
+        if not self._stills:
+            return False
         return any(still is not None and still.has(array) for still in (each() for each in self._stills))
 
     @property
     def n_bytes(self) -> int:
         """What the rows take; pages that were never written take no memory."""
-        return sum(n_bytes for _, n_bytes in self._parts(max(self.n_rows, self._n_touched)))
+        sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._n_touched)
+        if not sizes or sizes[0][0] != n_rows:
+            sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._parts(n_rows)]))]
+        return sizes[0][1] + (0 if locator is None else locator.n_bytes)
+
+    def locator(self, key_ids: tuple[int, ...]) -> Locator:
+        """Return the primary key index, which is built on first use."""
+        if self._locator is None:
+            self._locator = Locator(key_ids)
+        return self._locator
+
+    def append(self, values: Mapping[int, Any], position: int) -> None:
+        """Add one row, with every column as in `put`."""
+        self.put(self.n_rows, values)
+        self.place(slice(self.n_rows, self.n_rows + 1), np.array((position,), np.uint64))
+        self.n_rows += 1
+
+    def put(self, row: int, values: Mapping[int, Any]) -> None:
+        """Write physical values or codes (None for NULL) by column id into a row in use or the next one."""
+        is_new = row == self.n_rows
+        # Copy on write and changes of encoding are left to `store`.
+        is_plain = not self._is_time(1) if is_new else all(each() is None for each in self._stills)
+        for column_id, value in values.items():
+            if not (is_plain and self._put_in_place(column_id, row, value)):
+                data = np.array([0 if value is None else value], PHYSICAL[self._kinds[column_id]])
+                rows = slice(row, row + 1) if is_new else np.array([row])
+                self.store(column_id, rows, data, np.zeros(1, np.bool_) if value is None else None)
+
+    def _put_in_place(self, column_id: int, row: int, value: Any) -> bool:
+        lane, bits = self.data[column_id], self.valid.get(column_id)
+        if value is None and bits is None:
+            return False
+        if type(lane) is Narrowed:
+            if not lane.put(row, value):
+                return False
+        elif not isinstance(lane, np.ndarray) or (
+            column_id in self.coded and code_dtype((value or 0) + 1).itemsize > lane.itemsize
+        ):
+            return False
+        else:
+            lane[row] = 0 if value is None else value
+        if bits is not None and bits.item(row) == (value is None):
+            bits.packed[row >> 3] ^= 1 << (row & 7)
+        return True
 
     def store(self, column_id: int, rows: I64 | slice, values: NDArray[Any], valid: Mask | None) -> None:
         """Write values of one column into rows that are in use or, as a slice, behind them."""
@@ -220,7 +271,7 @@ class Segment(Stored):
             lane = lane if numbers is lane.numbers else lane.of(numbers)
         elif not isinstance(lane, Packed):
             lane = self._written(lane, rows, values)
-        self.data[column_id] = lane
+        self.data[column_id], self._sizes = lane, []
         bits = self.valid.get(column_id)
         if bits is None:
             if valid is None or valid.all():
@@ -229,12 +280,12 @@ class Segment(Stored):
         elif not isinstance(rows, slice) and self._is_shared(bits.packed):
             bits = Bits(bits.packed.copy())
         bits.put(rows, valid)
-        self.valid[column_id] = bits
+        self.valid[column_id], self._sizes = bits, []
 
     def place(self, target: slice, positions: U64) -> None:
         """Write ring positions of rows behind those in use, which have their keys already."""
         if self._positions is None:
-            if bool((self.position[target] == positions).all()):
+            if not np.count_nonzero(self.position[target] != positions):
                 return
             held = self.position[: self.n_rows]
             self._positions = np.empty(self.capacity, np.uint64)
@@ -317,6 +368,9 @@ class Segment(Stored):
         """Put other codes in the place of a column's, one for each."""
         recoded = codes[self.data[column_id][: self.n_rows]]
         self.data[column_id] = self._recoded(column_id, recoded, dtype)
+        self._sizes = []
+        if self._locator is not None and column_id in self._locator.key_ids:
+            self._locator = None
 
     def _recoded(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> Lane:
         """Give a lane with the codes of all rows in use."""
@@ -334,6 +388,7 @@ class Segment(Stored):
         lane = self.data[column_id] = self._lane(kind)
         (lane.numbers if isinstance(lane, Narrowed) else lane)[: self.n_rows] = 0
         self.valid[column_id] = Bits.of(self.capacity, False)
+        self._sizes = []
 
     def drop_column(self, column_id: int) -> None:
         """Forget a column and its values."""
@@ -341,11 +396,12 @@ class Segment(Stored):
         self._kinds.pop(column_id, None)
         self.data.pop(column_id, None)
         self.valid.pop(column_id, None)
+        self._sizes = []
 
     def kill(self, rows: I64) -> None:
         """Make tombstones of some live rows."""
         if self.alive is None:
-            self.alive = np.ones(self.capacity, np.bool_)
+            self.alive, self._sizes = np.ones(self.capacity, np.bool_), []
         elif self._is_shared(self.alive):
             self.alive = self.alive.copy()
         self.alive[rows] = False
@@ -398,6 +454,7 @@ class Segment(Stored):
         self.n_rows, self.n_dead = len(kept), 0
         for column_id, codes in moved.items():
             self.data[column_id] = self._recoded(column_id, codes, code_dtype(int(codes.max(initial=0)) + 1))
+        self._locator, self._sizes = None, []
 
     def _compacted(self, array: NDArray[Any], kept: I64, release: bool) -> NDArray[Any]:
         is_new = release or self._is_shared(array)

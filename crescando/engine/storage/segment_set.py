@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from operator import itemgetter
-from typing import Self
+from typing import Any, Self
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,6 +32,9 @@ SEGMENT_ROWS_MIN, SEGMENT_ROWS_MAX = 256, 1 << 20
 
 SMALL_ROWS = 1 << 16
 """Smaller segments are put together once they are full: a scan pays for each, however small it is."""
+
+FEW_ROWS = 4
+"""Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
 
 
 class Holding:
@@ -216,6 +219,12 @@ class Holding:
         """
         if len(arcs) == 0:
             return
+        if len(arcs) <= FEW_ROWS * len(self._arcs):
+            absent = dict.fromkeys(self.types)
+            listed = zip(*map(_physical, columns.values()), strict=True)
+            for arc, position, row in zip(arcs.tolist(), positions.tolist(), listed, strict=True):
+                self.room(arc, 1).append(absent | dict(zip(columns, row, strict=True)), position)
+            return
         for column_id, kind in self.types.items():
             if column_id not in columns:
                 nothing = np.zeros(len(arcs), np.bool_)
@@ -278,6 +287,14 @@ class Holding:
                 count = united[-1].take_over(each, rows)
                 rows, left = rows[count:], left - count
         return [*(each for each in full if each not in moving), *united, last]
+
+
+def _physical(value: Value) -> list[Any]:
+    """Return numbers or codes as Python objects, with None for NULL."""
+    data: list[Any] = value.data.tolist()
+    if value.valid is None:
+        return data
+    return [each if is_valid else None for each, is_valid in zip(data, value.valid.tolist(), strict=True)]
 
 
 def _power_above(count: int) -> int:

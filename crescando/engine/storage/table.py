@@ -3,7 +3,7 @@
 Rules of the file: strings are codes of one pool per column, which hidden rows share, so that
 they are shown by hanging their segments over. A table *beside* another one, its *kin*,
 has rows of the same table in further arcs and shares the kin's pools; while there is one, codes
-keep their meaning: no pool is cleared of unused texts. No index is kept.
+keep their meaning: no pool is cleared of unused texts.
 """
 
 from __future__ import annotations

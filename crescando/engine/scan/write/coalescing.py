@@ -21,7 +21,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.sort_keys import I64, Mask, expand
 from crescando.engine.expressions.decimals import beyond
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame
@@ -29,11 +29,10 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, overlay
 from crescando.engine.plan import columns_of
 from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.index import expand
 from crescando.engine.scan.write.inserts import Incoming
 from crescando.engine.scan.write.matches import NOTHING, Events, by_group
 from crescando.engine.scan.write.write_set import Images
-from crescando.engine.scan.write.writer import Writer
+from crescando.engine.scan.write.writer import Writer, fit
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Apply, Assignment, ColumnRef, Kind, Parameter
 from crescando.engine.storage.table import Table
@@ -44,6 +43,9 @@ _LONG = 4
 
 _FIRST = 1
 """So short is none that it goes by rounds, as long as all is new and most writes can be done at once."""
+
+_MANY = 256
+"""From this many writes on, even short streaks repay the fixed cost of finding them."""
 
 _PIECE = 1 << 14
 """About so many writes are worked out together, so that what is worked out stays in the cache."""
@@ -130,6 +132,13 @@ def is_simple(group: Group) -> bool:
     if shape.kind in (Kind.READ, Kind.DELETE) or shape.returning:
         return False
     return all(added(each) is not None or not columns_of(each.term) for each in shape.assignments)
+
+
+def is_worth_coalescing(writes: Events) -> bool:
+    """Whether there are many writes or a long streak; otherwise a few rounds are cheaper."""
+    image = writes.image
+    later = image[_LONG - 1 :]
+    return len(image) >= _MANY or bool(np.count_nonzero(later == image[: len(later)]))
 
 
 class Streaks:
@@ -277,7 +286,7 @@ class Streaks:
                     puts[column] = _Puts(self._table.types[column], len(bad))
                 addition = added(assignment)
                 if addition is None:
-                    value = self._writer.fit(column, evaluate(assignment.term, frame).spread(frame.n_rows))
+                    value = fit(self._table, column, evaluate(assignment.term, frame).spread(frame.n_rows))
                     if value.error is not None:
                         bad[at] |= value.error != 0
                     puts[column].put(at, value)
@@ -308,7 +317,6 @@ class Streaks:
             touched = versions.touched[streak.last]
             value = versions.value.take(streak.last[touched])
             self._images.store(column, streak.images[touched], value)
-        self._images.changed[streak.images] = True
         self.n_left -= len(streak.writes.code)
         for index, at in by_group(streak.writes.group):
             group, images, operations = self._groups[index], streak.writes.image[at], streak.writes.item[at]

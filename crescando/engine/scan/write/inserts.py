@@ -10,6 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import Any
 
 import numpy as np
@@ -17,7 +18,8 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.sort_keys import I64, Mask, order_keys
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64, Mask, expand, order_keys
 from crescando.engine.expressions.casts import domain_errors
 from crescando.engine.expressions.values import (
     Errors,
@@ -31,10 +33,11 @@ from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.kernels.texts import mix
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PointIndex
+from crescando.engine.scan.write.keys import Located, is_worth_locating, locate
 from crescando.engine.statement.arcs import arc_of
 from crescando.engine.statement.functions import Cause
-from crescando.engine.statement.partition import carries_positions, row_positions
-from crescando.engine.statement.shape import Column, Kind
+from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions
+from crescando.engine.statement.shape import Column, Kind, Row
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import HIDDEN_ORDINAL, HIDDEN_POSITION, Table
 from crescando.engine.transactions import STEP_ROWS
@@ -42,6 +45,9 @@ from crescando.schema import DataType
 from crescando.types import KeyRange
 
 U64 = NDArray[np.uint64]
+
+_FEW_STRINGS = 4
+"""Up to this many strings are cheaper to look up one at a time."""
 
 _ROWS_ALONE = 512
 """Operations of so many rows, on average, have their texts looked up one by one: joining would copy them."""
@@ -84,24 +90,37 @@ class Incoming:
 def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
     """Gather the rows of a group and check what can be checked without the table."""
     shape, schema = group.plan.shape, table.schema
-    rows = group.members.rows()
-    lengths = [len(columns[0]) for columns in rows]
-    operation = np.repeat(group.every, lengths)
-    ordinal = np.arange(len(operation)) - np.repeat(np.cumsum(lengths) - lengths, lengths)
-    given = {column_id: [columns[place] for columns in rows] for place, column_id in enumerate(shape.columns)}
-    position = row_positions(schema, shape.columns, *rows)
+    rows: list[Any] = group.members.rows()
+    lengths = [1 if type(columns) is Row else len(columns[0]) for columns in rows]
+    operation = group.every.repeat(lengths)
+    ordinal = None if schema.primary_key else expand(np.zeros(len(rows), np.int64), np.array(lengths))
+    scalars: dict[int, Sequence[Any]] = {}
+    if all(type(row) is Row for row in rows) and not carries_positions(schema):
+        scalars = dict(zip(shape.columns, zip(*[row.values for row in rows], strict=True), strict=True))
+        key = schema.column(schema.partition_key)
+        position = ring_positions(schema, *Row.join([Row((key.type,), (each,)) for each in scalars[key.id]]))
+    else:
+        rows = [
+            columns
+            for kind, run in groupby(rows, type)
+            for columns in ([Row.join(list(run))] if kind is Row else run)
+        ]
+        position = row_positions(schema, shape.columns, *rows)
     arc = arc_of(position, arcs)
     owned: I64 | slice = slice(None)
     if len(arc) and int(arc.min()) < 0:
         owned = (arc >= 0).nonzero()[0]
     values = {
-        column_id: _gather(each, owned, table.pools.get(column_id)) for column_id, each in given.items()
+        column: _from_scalars(scalars[column], owned, table.types[column], table.pools.get(column))
+        if scalars
+        else _gather([columns[place] for columns in rows], owned, table.pools.get(column))
+        for place, column in enumerate(shape.columns)
     }
     for key_id in table.key_ids if schema.primary_key else ():
         # Rows of one key may come as 0.0 and -0.0: which one was first must not show.
         values[key_id] = one_zero(values[key_id])
     operation = operation[owned]
-    if not schema.primary_key:
+    if ordinal is not None:
         values[HIDDEN_POSITION] = Value(DataType.INT64, group.members.position[operation])
         step = group.members.step[operation]
         values[HIDDEN_ORDINAL] = Value(DataType.INT64, ordinal[owned] + np.maximum(step, 0) * STEP_ROWS)
@@ -110,6 +129,22 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
     return Incoming(
         group, operation, values, position[owned], arc[owned], error, missing, np.full(len(operation), -1)
     )
+
+
+def _from_scalars(items: Sequence[Any], rows: I64 | slice, kind: DataType, pool: Pool | None) -> Value:
+    """Return one column of the one-row operations that are kept."""
+    if not isinstance(rows, slice):
+        items = [items[row] for row in rows.tolist()]
+    valid = np.array([item is not None for item in items]) if None in items else None
+    if pool is not None:
+        strings = [item for item in dict.fromkeys(items) if item is not None]
+        found = (
+            map(pool.intern_one, strings) if len(strings) <= _FEW_STRINGS else pool.intern(strings).tolist()
+        )
+        items = list(map(dict(zip(strings, found, strict=True)).get, items))
+    if valid is not None:
+        items = [0 if item is None else item for item in items]
+    return Value(kind, np.array(items, PHYSICAL[kind]), valid, None, pool)
 
 
 def _gather(columns: list[Column], rows: I64 | slice, pool: Pool | None) -> Value:
@@ -209,10 +244,23 @@ class KeySlots:
             rows.slot[kept] = slots[start : start + len(kept)]
             start += len(kept)
         positions = self.position if self._by_position else None
-        self._index = KeyIndex(self._key_ids, self.keys, positions) if self._unique else None
+        self._index: KeyIndex | Located = Located({})
+        self.n_looks = 0
+        """How many times `find` looks at each row."""
         self.any_reserved = False
+        if not self._unique:
+            return
+        sealed = list(table.reserved_blocks())
+        if not sealed and is_worth_locating(table, self.n_slots):
+            pairs = locate(table, [key_words(key) for key in self.keys])
+            for segment, (stored, keys) in pairs.items() if self._by_position else ():
+                same = segment.position[stored] == self.position[keys]
+                pairs[segment] = stored[same], keys[same]
+            self._index = Located(pairs)
+            return
+        self._index, self.n_looks = KeyIndex(self._key_ids, self.keys, positions), 1
         reserved = np.zeros(self.n_slots, np.bool_)
-        for block in table.reserved_blocks():
+        for block in sealed:
             reserved[self.find(block)[1]] = True
         if reserved.any():
             self.any_reserved = True
@@ -222,7 +270,7 @@ class KeySlots:
     def _number(self) -> tuple[I64, I64]:
         """Give the first row of each distinct key, and each row's key number."""
         n_rows = len(self.arc)
-        if not self._unique:
+        if not self._unique or n_rows < 2:
             return np.arange(n_rows), np.arange(n_rows)
         words = [key_words(key) for key in self.keys]
         if self._by_position:
@@ -247,7 +295,7 @@ class KeySlots:
 
     def find(self, block: Block) -> tuple[I64, I64]:
         """Give the rows of a block that have one of the keys, and the key's slot."""
-        return (_NOTHING, _NOTHING) if self._index is None else self._index.find(block)
+        return self._index.find(block)
 
 
 class KeyIndex:

@@ -69,16 +69,18 @@ def join_events(parts: Sequence[Part], span: int) -> Events:
     """Put events (image, time, group, item, errors) of many groups into one order."""
     if not parts:
         return NOTHING
-    image = np.concatenate([part[0] for part in parts])
-    time = np.concatenate([part[1] for part in parts])
-    group = np.repeat([part[2] for part in parts], [len(part[0]) for part in parts])
-    item = np.concatenate([part[3] for part in parts])
-    error = np.concatenate([np.zeros(len(p[0]), np.uint8) if p[4] is None else p[4] for p in parts])
+    images, times, groups, items, causes = zip(*parts, strict=True)
+    image, time, item = np.concatenate(images), np.concatenate(times), np.concatenate(items)
+    group = np.array(groups).repeat(list(map(len, images)))
+    if all(each is None for each in causes):
+        error = np.zeros(len(image), np.uint8)
+    else:
+        error = np.concatenate([np.zeros(len(p[0]), np.uint8) if p[4] is None else p[4] for p in parts])
     code = image * span + time
     events = Events(image, time, group, item, error, code)
-    if (code[1:] >= code[:-1]).all():
+    if not np.count_nonzero(code[1:] < code[:-1]):
         return events  # One broad operation: its rows come in order.
-    return events.pick(np.argsort(code, kind="stable"))
+    return events.pick(code.argsort(kind="stable"))
 
 
 def merge(left: Events, right: Events) -> Events:
@@ -86,7 +88,7 @@ def merge(left: Events, right: Events) -> Events:
     if len(left.code) == 0 or len(right.code) == 0:
         return right if len(left.code) == 0 else left
     both = chain(left, right)
-    return both.pick(np.argsort(both.code, kind="stable"))
+    return both.pick(both.code.argsort(kind="stable"))
 
 
 def chain(left: Events, right: Events) -> Events:
@@ -103,14 +105,9 @@ def chain(left: Events, right: Events) -> Events:
 
 def by_group(groups: I64) -> Iterator[tuple[int, I64 | slice]]:
     """Give each distinct group and where it occurs."""
-    if len(groups) == 0:
-        return
-    first = int(groups[0])
-    if (groups == first).all():
-        yield first, slice(None)
-        return
-    for group in np.unique(groups).tolist():
-        yield group, (groups == group).nonzero()[0]
+    distinct = np.bincount(groups).nonzero()[0].tolist()
+    for group in distinct:
+        yield group, slice(None) if len(distinct) == 1 else (groups == group).nonzero()[0]
 
 
 PAIRS_KEPT = 1 << 20
@@ -158,7 +155,7 @@ class Found:
 
     def add_read(self, index: int, found: Matched) -> None:
         """Add what a read matches among the rows that are replayed."""
-        if self._keeps(index, found.operations):
+        if len(found.rows) and self._keeps(index, found.operations):
             self._put(index, found)
 
     def _keeps(self, index: int, operations: I64) -> bool:
@@ -171,7 +168,7 @@ class Found:
         return False
 
     def _put(self, index: int, found: Matched) -> None:
-        images = self._first + np.searchsorted(self._rows, found.rows)
+        images = self._first + self._rows.searchsorted(found.rows)
         self._pieces.setdefault(index, []).append((images, found.operations, found.errors))
 
     def join(self, others: Found, first: int) -> None:

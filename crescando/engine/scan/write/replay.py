@@ -14,18 +14,19 @@ operation at a time, always.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from operator import lt
+from typing import NamedTuple
 
 import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
+from crescando.engine.columns.sort_keys import I64, expand
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.index import expand
-from crescando.engine.scan.match.matcher import Matcher
+from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read.collector import Readers
-from crescando.engine.scan.write.coalescing import Streak, Streaks
+from crescando.engine.scan.write.coalescing import Streak, Streaks, is_worth_coalescing
 from crescando.engine.scan.write.inserts import Incoming
 from crescando.engine.scan.write.matches import (
     NOTHING,
@@ -52,6 +53,9 @@ look-up finds all that follow, so that its cost grows with the square."""
 PAIRS_MAX = 1 << 22
 """More pairs than this at once are not held: the window is replayed in halves."""
 
+Rematch = Callable[[Images, I64, list[int], int, int], Iterable[tuple[int, Matched]]]
+"""Matches some images with some groups, at least with their operations from a start to before a stop."""
+
 _NEVER = np.iinfo(np.int64).max
 
 
@@ -62,6 +66,14 @@ def updated_columns(groups: Sequence[Group]) -> frozenset[int]:
 
 class TooManyPairs(Exception):  # noqa: N818  # A signal to halve a window, not a fault.
     """A window has more matches than are held at once; nothing was changed."""
+
+
+class _Window(NamedTuple):
+    """Consecutive operations of a batch, and the groups with predicates that have some of them."""
+
+    start: int
+    stop: int
+    groups: list[int]
 
 
 class Replay:
@@ -77,8 +89,7 @@ class Replay:
         By index of the group, slots assigned.
     slot_images : ndarray of int64
         Image of each slot.
-    matchers : dict of int to Matcher
-        By index of the group, of all its operations.
+    rematch : Rematch
     found : Found
         What the scan has matched.
     readers : Readers
@@ -93,7 +104,7 @@ class Replay:
         groups: Sequence[Group],
         incoming: dict[int, Incoming],
         slot_images: I64,
-        matchers: dict[int, Matcher],
+        rematch: Rematch,
         found: Found,
         readers: Readers,
         writer: Writer,
@@ -103,7 +114,11 @@ class Replay:
         self._images = images
         self._groups = groups
         self._incoming = incoming
-        self._whole = matchers
+        if isinstance(rematch, dict):  # SHIM
+            m = rematch  # SHIM
+            rematch = lambda s, r, ii, a, b: ((i, f) for i in ii for f in m[i].match(s, r))  # SHIM
+        self._rematch = rematch
+        self._matching = [index for index in range(len(groups)) if index not in incoming]
         self._found = found
         self._readers = readers
         self._writer = writer
@@ -126,7 +141,7 @@ class Replay:
     def _stand(self) -> tuple[Events, Events]:
         """Give the writes and the reads that the scan has found and that stay as long as a row lives."""
         kinds: tuple[list[Part], list[Part]] = [], []
-        for index in self._whole:
+        for index in self._matching:
             if not self._is_dynamic[index] and self._found.has(index):
                 kinds[self._groups[index].plan.is_read].extend(self._found.parts(index, self._width))
         events = tuple(join_events(parts, self._span) for parts in kinds)
@@ -174,7 +189,7 @@ class Replay:
         start = 0
         while start < len(ends):
             before = int(ends[start - 1]) if start else 0
-            stop = int(np.searchsorted(ends, before + WINDOW_PAIRS, side="right"))
+            stop = int(ends.searchsorted(before + WINDOW_PAIRS, side="right"))
             stop = min(max(stop, start + 1), start + longest, len(ends))
             yield start, stop
             start = stop
@@ -189,9 +204,9 @@ class Replay:
         active, clock : ndarray of int64, shape (n,)
             Images, and the time up to which each has been replayed.
         """
-        matchers = self._matchers(start, stop)
+        window = self._window(start, stop)
         try:
-            static, dynamic = self._look_up_all(start, stop, matchers, active, clock)
+            static, dynamic = self._look_up_all(window, active, clock)
         except TooManyPairs:
             self._halve(start, stop, active, clock)
             return
@@ -199,10 +214,10 @@ class Replay:
         static_writes = merge(static[0], self._arrivals.pick(within.nonzero()[0]))
         static_reads = static[1]
         # As long as no row is born or dies, what has been found stays valid.
-        is_steady = not any(self._is_moving[index] for index in matchers)
+        is_steady = not any(self._is_moving[index] for index in window.groups)
         streaks, reads = None, static_reads
         writes = merge(static_writes, dynamic[0])
-        if len(writes.code) and not any(self._is_dynamic[index] for index in matchers):
+        if not any(self._is_dynamic[index] for index in window.groups) and is_worth_coalescing(writes):
             streaks = Streaks(
                 self._table, self._images, self._groups, self._incoming, self._writer, self._evaluator
             )
@@ -232,7 +247,7 @@ class Replay:
             if is_same:
                 continue
             try:
-                dynamic = self._look_up_again(matchers, active, clock, stop - start > 1)
+                dynamic = self._look_up_again(window._replace(start=start), active, clock)
             except TooManyPairs:
                 self._halve(start, stop, active, clock)
                 return
@@ -248,85 +263,80 @@ class Replay:
         self._advance(start, middle, active, clock)
         self._advance(middle, stop, active, np.maximum(clock, middle * self._width - 1))
 
-    def _matchers(self, start: int, stop: int) -> dict[int, Matcher]:
-        """Give matchers of the operations in a window, by index of the group."""
-        matchers = {}
-        for index, whole in self._whole.items():
-            group = self._groups[index]
-            low, high = np.searchsorted(group.order, (start, stop))
-            if high - low == len(group.order):
-                matchers[index] = whole
-            elif high > low:
-                matchers[index] = whole.of_some(group.every[low:high])
-        return matchers
+    def _window(self, start: int, stop: int) -> _Window:
+        groups = self._matching
+        if not self._is_whole(start, stop):
+            groups = [i for i in groups if lt(*self._groups[i].order.searchsorted((start, stop)))]
+        return _Window(start, stop, groups)
+
+    def _is_whole(self, start: int, stop: int) -> bool:
+        return start == 0 and stop * self._width >= self._span
 
     def _look_up_all(
-        self, start: int, stop: int, matchers: dict[int, Matcher], active: I64, clock: I64
+        self, window: _Window, active: I64, clock: I64
     ) -> tuple[tuple[Events, Events], tuple[Events, Events]]:
         """Match living images; split into what stays valid and what must be looked up again."""
-        alive, bounded = self._images.alive, stop - start > 1
-        standing = [self._within(events, start, stop) for events in self._standing]
-        unknown = [i for i in matchers if not self._is_dynamic[i] and not self._found.has(i)]
+        alive = self._images.alive
+        standing = [self._within(events, window.start, window.stop) for events in self._standing]
+        unknown = [i for i in window.groups if not self._is_dynamic[i] and not self._found.has(i)]
         if unknown:
             plain = active[alive[active] & ~self._images.is_key_group[active]]
-            more = self._find(matchers, [(unknown, plain)], bounded)
+            more = self._find(window, [(unknown, plain)])
             standing = [merge(*both) for both in zip(standing, more, strict=True)]
-        return (standing[0], standing[1]), self._look_up_again(matchers, active, clock, bounded)
+        return (standing[0], standing[1]), self._look_up_again(window, active, clock)
 
     def _within(self, events: Events, start: int, stop: int) -> Events:
         """Give the events of a window on images that live."""
         alive = self._images.alive[: self._images.n_stored]
-        if start * self._width <= 0 and stop * self._width >= self._span and alive.all():
+        if self._is_whole(start, stop) and alive.all():
             return events
         inside = (events.time >= start * self._width) & (events.time < stop * self._width)
         return events.pick((inside & self._images.alive[events.image]).nonzero()[0])
 
-    def _look_up_again(
-        self, matchers: dict[int, Matcher], active: I64, clock: I64, bounded: bool
-    ) -> tuple[Events, Events]:
+    def _look_up_again(self, window: _Window, active: I64, clock: I64) -> tuple[Events, Events]:
         """Match images that may have changed with the operations that follow."""
-        living = self._images.alive[active]
-        grouped = living & self._images.is_key_group[active]
-        lasting = [index for index in matchers if not self._is_dynamic[index]]
-        passing = [index for index in matchers if self._is_dynamic[index]]
-        if not (passing and living.any()) and not (lasting and grouped.any()):
+        passing = [index for index in window.groups if self._is_dynamic[index]]
+        if not (passing or self._incoming):
             return NOTHING, NOTHING
-        wanted = [(lasting, active[grouped]), (passing, active[living])]
-        found = self._find(matchers, wanted, bounded)
+        living = active[self._images.alive[active]]
+        named = self._images.is_key_group[living]
+        found = self._find(window, [(window.groups, living[named]), (passing, living[~named])])
+        if found[0] is found[1] is NOTHING:
+            return found
         times = np.full(self._images.n_rows, -1)
         times[active] = clock
         writes, reads = (events.pick((events.time > times[events.image]).nonzero()[0]) for events in found)
         return writes, reads
 
-    def _find(
-        self, matchers: dict[int, Matcher], wanted: Iterable[tuple[list[int], I64]], bounded: bool
-    ) -> tuple[Events, Events]:
+    def _find(self, window: _Window, wanted: Iterable[tuple[list[int], I64]]) -> tuple[Events, Events]:
         """Match groups with images; gives the writes and the reads.
 
         Raises
         ------
         TooManyPairs
-            If `bounded` and there are more than `PAIRS_MAX`.
+            If a window of several operations has more than `PAIRS_MAX`.
         """
         n_pairs = 0
         writes: list[Part] = []
         reads: list[Part] = []
+        start, stop, _ = window
         for indices, images in wanted:
-            for index in indices if len(images) else ():
+            if not (indices and len(images)):
+                continue
+            for index, found in self._rematch(self._images, images, indices, start, stop):
                 group = self._groups[index]
-                for found in matchers[index].match(self._images, images):
-                    rows, items, errors = found.rows, found.operations, found.errors
-                    if group.coverage is not None:
-                        arcs, positions = self._images.arc[rows], self._images.position[rows]
-                        seen = group.coverage.visible(items, arcs, positions)
-                        if seen is not None:
-                            rows, items = rows[seen], items[seen]
-                            errors = None if errors is None else errors[seen]
-                    part = rows, group.order[items] * self._width, index, items, errors
-                    (reads if group.plan.is_read else writes).append(part)
-                    n_pairs += len(rows)
-                    if bounded and n_pairs > PAIRS_MAX:
-                        raise TooManyPairs
+                order = group.order[found.operations]
+                kept = (order >= start) & (order < stop)
+                if group.coverage is not None:
+                    arcs, positions = self._images.arc[found.rows], self._images.position[found.rows]
+                    seen = group.coverage.visible(found.operations, arcs, positions)
+                    kept = kept if seen is None else kept & seen
+                found = found.pick(kept)
+                part = found.rows, order[kept] * self._width, index, found.operations, found.errors
+                (reads if group.plan.is_read else writes).append(part)
+                n_pairs += len(found.rows)
+                if stop - start > 1 and n_pairs > PAIRS_MAX:
+                    raise TooManyPairs
         return join_events(writes, self._span), join_events(reads, self._span)
 
     def _next_writes(self, active: I64, clock: I64, static: Events, dynamic: Events) -> tuple[Events, I64]:
@@ -346,7 +356,7 @@ class Replay:
         """Give for each image the place of its first event after its clock, and the event's time."""
         if len(events.code) == 0:
             return np.zeros(len(active), np.int64), np.full(len(active), _NEVER)
-        place = np.searchsorted(events.code, active * self._span + clock, side="right")
+        place = events.code.searchsorted(active * self._span + clock, side="right")
         place = np.minimum(place, len(events.code) - 1)
         time = events.time[place]
         found = (events.image[place] == active) & (time > clock)
@@ -362,8 +372,8 @@ class Replay:
         for events in (static, dynamic):
             if len(events.code) == 0:
                 continue
-            starts = np.searchsorted(events.code, low, side="right")
-            counts = np.searchsorted(events.code, high, side="left") - starts
+            starts = events.code.searchsorted(low, side="right")
+            counts = events.code.searchsorted(high, side="left") - starts
             if counts.any():
                 shown.append(events.pick(expand(starts, np.maximum(counts, 0))))
         shown = [events for events in shown if len(events.code)]
@@ -379,7 +389,7 @@ class Replay:
         for streak in streaks.find(active, clock, self._span, is_new=is_new):
             at = streak.images
             if len(active) < self._images.n_rows:
-                at = np.searchsorted(active, streak.images)
+                at = active.searchsorted(streak.images)
             after[at] = streak.writes.time[streak.last]
             if len(reads.code):
                 self._see_versions(streak, clock[at], after[at], reads)
@@ -389,13 +399,13 @@ class Replay:
     def _see_versions(self, streak: Streak, clock: I64, after: I64, reads: Events) -> None:
         """Let the reads between each image's clock and the last write of its streak see what they are to."""
         begin = streak.images * self._span
-        starts = np.searchsorted(reads.code, begin + clock, side="right")
-        counts = np.searchsorted(reads.code, begin + after, side="left") - starts
+        starts = reads.code.searchsorted(begin + clock, side="right")
+        counts = reads.code.searchsorted(begin + after, side="left") - starts
         if not counts.any():
             return
         events = reads.pick(expand(starts, counts))
         owner = np.repeat(np.arange(len(begin)), counts)
-        version = np.searchsorted(streak.writes.code, events.code) - 1
+        version = streak.writes.code.searchsorted(events.code) - 1
         version = np.where(version < streak.first[owner], -1 - owner, version)
         versions, copies = np.unique(version, return_inverse=True)
         first = self._snapshots.add(
@@ -418,7 +428,7 @@ class Replay:
             if group.plan.gives_rows:
                 self._writer.bring(self._incoming[index], images, items)
                 continue
-            if errors.any():
+            if np.count_nonzero(errors):
                 bad = errors.nonzero()[0]
                 self._writer.reject(group, images[bad], items[bad], errors[bad])
                 kept = (errors == 0).nonzero()[0]
@@ -440,6 +450,8 @@ def _occurrences(rows: Incoming) -> I64:
     """Number the acceptable rows of one operation and one key from 0, in their order."""
     places = (rows.error == 0).nonzero()[0]
     operation, slot = rows.operation[places], rows.slot[places]
+    if not np.count_nonzero(operation[1:] == operation[:-1]):
+        return np.zeros(len(places), np.int64)
     order = np.lexsort((slot, operation))
     fresh = np.ones(len(places), np.bool_)
     ordered_operation, ordered_slot = operation[order], slot[order]

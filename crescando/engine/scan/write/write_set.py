@@ -71,9 +71,8 @@ class Images:
 
     Attributes
     ----------
-    alive, changed, is_key_group : ndarray of bool, shape (n_rows,)
-        Whether a row lives in the image; whether its last state differs from
-        the stored one; whether an insert or upsert of the batch names its key.
+    alive, is_key_group : ndarray of bool, shape (n_rows,)
+        Whether a row lives in the image; whether an insert or upsert of the batch names its key.
     arc : ndarray of int64
     """
 
@@ -85,11 +84,11 @@ class Images:
         self.n_rows = n_stored + n_void
         self._data: dict[int, NDArray[Any]] = {}
         self._valid: dict[int, Mask] = {}
-        self._written: set[int] = set()
+        self._gathered: set[int] = set()
+        self._written: dict[int, Mask] = {}
         self._position: U64 | None = None
         self.alive: Mask = np.zeros(self.n_rows, np.bool_)
         self.alive[:n_stored] = True
-        self.changed: Mask = np.zeros(self.n_rows, np.bool_)
         self.is_key_group: Mask = np.zeros(self.n_rows, np.bool_)
         self.is_key_group[n_stored:] = True
         self.arc: I64 = np.zeros(self.n_rows, np.int64)
@@ -105,19 +104,28 @@ class Images:
                 self._position[here] = segment.position[rows]
         return self._position
 
-    def _gather(self, column_id: int) -> NDArray[Any]:
-        """Take a column from the stored rows, which are as they were, when it is first asked for."""
+    def _array(self, column_id: int, *, with_stored: bool) -> NDArray[Any]:
+        """Return a column's values. Those of stored rows are fetched only once they are needed."""
         data = self._data.get(column_id)
-        if data is not None:
-            return data
-        data = np.zeros(self.n_rows, PHYSICAL[self._table.types[column_id]])
-        for here, segment, rows in self._pieces:
-            data[here] = segment.data[column_id][rows]
-            mask = segment.valid.get(column_id)
-            if mask is not None:
-                self._mask(column_id)[here] = mask[rows]
-        self._data[column_id] = data
+        if data is None:
+            data = self._data[column_id] = np.zeros(self.n_rows, PHYSICAL[self._table.types[column_id]])
+        if with_stored and column_id not in self._gathered:
+            self._gathered.add(column_id)
+            for here, segment, rows in self._pieces:
+                data[here] = segment.data[column_id][rows]
+                mask = segment.valid.get(column_id)
+                if mask is not None:
+                    self._mask(column_id)[here] = mask[rows]
         return data
+
+    def _target(self, column_id: int, images: I64) -> NDArray[Any]:
+        """Return a column's values for a write to ascending images."""
+        with_stored = len(images) > 0 and images.item(0) < self.n_stored
+        if with_stored:
+            if column_id not in self._written:
+                self._written[column_id] = np.zeros(self.n_rows, np.bool_)
+            self._written[column_id][images] = True
+        return self._array(column_id, with_stored=with_stored)
 
     def _mask(self, column_id: int) -> Mask:
         """Give where a column is not NULL, to be changed."""
@@ -126,48 +134,42 @@ class Images:
             mask = self._valid[column_id] = np.ones(self.n_rows, np.bool_)
         return mask
 
-    def column(self, column_id: int) -> Value:
+    def column(self, column_id: int, *, with_stored: bool = True) -> Value:
         """Give the present values of a column; shape (n_rows,)."""
-        data = self._gather(column_id)
+        data = self._array(column_id, with_stored=with_stored)
         pool = self._table.pools.get(column_id)
         return Value(self._table.types[column_id], data, self._valid.get(column_id), None, pool)
 
     def store(self, column_id: int, images: I64, value: Value) -> None:
-        """Write values (of the column's own type and pool) into some images."""
-        self._gather(column_id)[images] = value.data
-        self._written.add(column_id)
+        """Write values (of the column's own type and pool) into ascending images."""
+        self._target(column_id, images)[images] = value.data
         if column_id not in self._valid and (value.valid is None or value.valid.all()):
             return
         self._mask(column_id)[images] = True if value.valid is None else value.valid
 
     def clear(self, column_id: int, images: I64) -> None:
-        """Write NULL into a column of some images."""
-        self._gather(column_id)
-        self._written.add(column_id)
+        """Write NULL into a column of ascending images."""
+        self._target(column_id, images)
         self._mask(column_id)[images] = False
 
     def write_back(self) -> None:
         """Put the last state of every changed image in its place in the table."""
-        written = sorted(self._written)
+        for column_id, written in sorted(self._written.items()):
+            data, valid, due = self._data[column_id], self._valid.get(column_id), written & self.alive
+            for here, segment, rows in self._pieces:
+                if count := np.count_nonzero(due[here]):
+                    kept = slice(None) if count == len(rows) else due[here]
+                    known = None if valid is None else valid[here][kept]
+                    segment.store(column_id, rows[kept], data[here][kept], known)
         for here, segment, rows in self._pieces:
-            alive = self.alive[here]
-            kept = self.changed[here] & alive
-            is_all = bool(kept.all())
-            for column_id in written if is_all or kept.any() else ():
-                data, valid = self._data[column_id][here], self._valid.get(column_id)
-                valid = None if valid is None else valid[here]
-                if is_all:
-                    segment.store(column_id, rows, data, valid)
-                else:
-                    segment.store(column_id, rows[kept], data[kept], None if valid is None else valid[kept])
-            if not alive.all():
-                segment.kill(rows[~alive])
+            if np.count_nonzero(self.alive[here]) < len(rows):
+                segment.kill(rows[~self.alive[here]])
         self._place_born()
 
     def _place_born(self) -> None:
         born = self.n_stored + self.alive[self.n_stored :].nonzero()[0]
         if len(born):
-            columns = {column_id: self.column(column_id).take(born) for column_id in self._table.types}
+            columns = {each: self.column(each, with_stored=False).take(born) for each in self._table.types}
             self._table.take_in(self.arc[born], columns, self.position[born])
 
 
@@ -203,6 +205,8 @@ class Snapshots:
         return found
 
     def _join(self, pieces: list[Value]) -> Value:
+        if len(pieces) == 1:
+            return pieces[0]
         data = np.concatenate([piece.data for piece in pieces])
         valid = None
         if any(piece.valid is not None for piece in pieces):

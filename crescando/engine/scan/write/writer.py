@@ -94,9 +94,9 @@ class Tally:
         """Give what a group's writes did beside affecting rows."""
         kept = self._returned.get(id(group))
         returned = {} if kept is None else kept.by_cell()
-        cells = np.array(sorted({*self._failures.counts, *returned}), np.int64)
-        if len(cells) == 0:
+        if not (returned or self._failures.counts):
             return ()
+        cells = np.array(sorted({*self._failures.counts, *returned}), np.int64)
         order = group.order
         write = np.minimum(np.searchsorted(order, cells // self._n_arcs), len(order) - 1)
         own = (order[write] * self._n_arcs + cells % self._n_arcs == cells).nonzero()[0]
@@ -111,6 +111,19 @@ class Tally:
             return Remark(write, arc, 0, None, returned)
         rejection = Rejection(failure.key, failure.cause.text)
         return Remark(write, arc, self._failures.counts[cell], rejection, returned)
+
+
+def fit(table: Table, column_id: int, value: Value) -> Value:
+    """Convert a value to a column's type and texts, with the errors that its constraints raise."""
+    column = table.schema.column_by_id(column_id)
+    assert column is not None
+    fitted = convert(value, column.type)
+    fitted = with_raised(fitted, column.type, fitted.data, domain_errors(column.type, fitted.data))
+    if not column.nullable:
+        # Every error of a term has a smaller cause, so that this one never hides it.
+        fitted.error = first_cause(fitted.error, null_error(fitted))
+    pool = table.pools.get(column_id)
+    return fitted if pool is None else recode(fitted, pool)
 
 
 class Writer:
@@ -140,14 +153,13 @@ class Writer:
         if group.plan.shape.kind is Kind.DELETE:
             self._return(group, images, operations, self._look(group, images, True), there_is_after=False)
             self._images.alive[images] = False
-            self._images.changed[images] = True
             self._tally.affected(group.order[operations], self._images.arc[images])
             return
         frame = Frame(self._images, group.constants, images, operations, self._evaluator)
         values = {}
         error: Errors | None = None
         for assignment in group.plan.shape.assignments:
-            value = self.fit(assignment.column, evaluate(assignment.term, frame).spread(len(images)))
+            value = fit(self._table, assignment.column, evaluate(assignment.term, frame).spread(len(images)))
             error = first_cause(error, value.error)
             values[assignment.column] = value
         if error is not None and error.any():
@@ -181,18 +193,6 @@ class Writer:
             after = kept.look(self._images, images, there_is_after, is_before=False)
             kept.add(self._tally.cells(group, operations, self._images.arc[images]), before, after)
 
-    def fit(self, column_id: int, value: Value) -> Value:
-        """Convert a value to a column's type and texts, with the errors that its constraints raise."""
-        column = self._table.schema.column_by_id(column_id)
-        assert column is not None
-        fitted = convert(value, column.type)
-        fitted = with_raised(fitted, column.type, fitted.data, domain_errors(column.type, fitted.data))
-        if not column.nullable:
-            # Every error of a term has a smaller cause, so that this one never hides it.
-            fitted.error = first_cause(fitted.error, null_error(fitted))
-        pool = self._table.pools.get(column_id)
-        return fitted if pool is None else recode(fitted, pool)
-
     def count(self, order: I64, arcs: I64) -> None:
         """Count rows as written by the operations at some places in the batch."""
         self._tally.affected(order, arcs)
@@ -203,7 +203,6 @@ class Writer:
         for column_id, value in values.items():
             pool = self._table.pools.get(column_id)
             self._images.store(column_id, images, value if pool is None else recode(value, pool))
-        self._images.changed[images] = True
 
     def bring(self, rows: Incoming, images: I64, places: I64) -> None:
         """Insert or upsert incoming rows, each into one image; no image occurs twice.
@@ -240,6 +239,5 @@ class Writer:
         keys = self._table.key_ids
         self._store({column: given[column].take(places) for column in given if column not in keys}, images)
         self._images.alive[images] = True
-        self._images.changed[images] = True
         self._return(group, images, operations, before)
         self._tally.affected(group.order[operations], self._images.arc[images])

@@ -1,0 +1,118 @@
+"""Find rows by primary key through the segments' locators, without a scan."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64, key_intervals
+from crescando.engine.expressions.values import both_valid
+from crescando.engine.plan import Plan
+from crescando.engine.scan.match.group import Group
+from crescando.engine.statement.partition import carries_positions
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine.storage.locator import hash_key, hash_keys
+from crescando.engine.storage.segment import Block, Segment
+from crescando.engine.storage.table import Table
+from crescando.schema import DataType
+
+FEW_KEYS = 12
+"""Up to this many keys are looked up one at a time, which avoids NumPy's cost per call."""
+
+ROWS_PER_KEY = 256
+"""Looking up one key in one segment costs about as much as scanning this many rows."""
+
+_NONE: I64 = np.zeros(0, np.int64)
+
+
+class Located(NamedTuple):
+    """Per segment, ascending rows and the index of each row's key; and the conjuncts left to test."""
+
+    pairs: dict[Segment, tuple[I64, I64]]
+    rest: tuple[Term, ...] = ()
+
+    def find(self, block: Block) -> tuple[I64, I64]:
+        """Return the pairs in a block, with rows counted from its start."""
+        rows, keys = self.pairs.get(block.segment, (_NONE, _NONE))
+        if not len(rows) or block.n_rows == block.segment.n_rows:
+            return rows, keys
+        first, last = rows.searchsorted((block.start, block.stop)).tolist()
+        return rows[first:last] - block.start, keys[first:last]
+
+
+def split_key(table: Table, plan: Plan) -> tuple[list[Parameter], tuple[Term, ...]] | None:
+    """Return the parameter that each key column must equal and the other conjuncts, or None."""
+    if not plan.tested.issuperset(table.key_ids):
+        return None
+    equal: dict[int, Parameter] = {}
+    rest = []
+    for term in plan.conjuncts:
+        match term:
+            case Apply(
+                "=", (ColumnRef(column), Parameter() as given) | (Parameter() as given, ColumnRef(column))
+            ) if column in table.key_ids and column not in equal:
+                equal[column] = given
+            case _:
+                rest.append(term)
+    if len(equal) < len(table.key_ids):
+        return None
+    return [equal[column] for column in table.key_ids], tuple(rest)
+
+
+def compare_physically(left: DataType, right: DataType) -> bool:
+    """Whether values of two comparable types are equal exactly if their physical forms are."""
+    return not (left.is_float or right.is_float) and left.scale == right.scale
+
+
+def is_worth_locating(table: Table, n_keys: int) -> bool:
+    """Whether looking up so many keys is cheaper than a scan."""
+    return n_keys <= FEW_KEYS or n_keys * ROWS_PER_KEY * sum(map(len, table.segments)) <= table.n_stored
+
+
+def locate(table: Table, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]:
+    """Look up keys, given as order keys or dictionary codes per column; see `Located`."""
+    key_ids, pairs = table.key_ids, {}
+    # A partitioner plug-in can store one key at several positions.
+    if (
+        len(words[0]) > FEW_KEYS
+        or carries_positions(table.schema)
+        or any(table.types[column].is_float for column in key_ids)
+    ):
+        hashes = hash_keys(words)
+        return {each: each.locator(key_ids).find(each, words, hashes) for each in table.all_segments()}
+    keys = zip(*(word.tolist() for word in words), strict=True)
+    missing = {index: (key, hash_key(key)) for index, key in enumerate(keys)}
+    for segment in table.all_segments():
+        find = segment.locator(key_ids).find_one
+        found = sorted([(row, index) for index, key in missing.items() if (row := find(segment, *key)) >= 0])
+        if found:
+            rows, indices = zip(*found, strict=True)
+            pairs[segment] = np.array(rows, np.int64), np.array(indices, np.int64)
+            for index in indices:
+                del missing[index]
+    return pairs
+
+
+def locate_group(table: Table, group: Group) -> Located | None:
+    """Return the rows whose keys a group's operations name, or None if the group should be scanned."""
+    split = split_key(table, group.plan)
+    if split is None or not is_worth_locating(table, len(group.members)):
+        return None
+    words, possible = [], None
+    for column, parameter in zip(table.key_ids, split[0], strict=True):
+        kind, value = table.types[column], group.constants.scalar(parameter)
+        possible = both_valid(possible, value.valid)
+        if value.pool is not None:
+            words.append(value.pool.codes_in(table.pools[column])[value.data])
+        elif compare_physically(kind, value.type):
+            words.append(value.data.astype(np.int64))
+        else:
+            low, high = key_intervals(kind.is_float, "=", value.data, kind.scale, value.type.scale)
+            words.append(low)
+            possible = both_valid(possible, low <= high)
+    pairs = locate(table, words)
+    if possible is not None:
+        pairs = {each: (rows[possible[keys]], keys[possible[keys]]) for each, (rows, keys) in pairs.items()}
+    return Located(pairs, split[1])

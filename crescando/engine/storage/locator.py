@@ -1,0 +1,156 @@
+"""A compact hash index that narrows the search for a primary key to a few rows of one segment.
+
+Each row has three bytes in its key's bucket: a fingerprint and the number of its run of at most
+16 rows. Rows appended since the buckets were built have a two-byte fingerprint in row order.
+Keys never change, so only compaction and recoding invalidate a locator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import TYPE_CHECKING, Any
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64, expand, order_keys
+
+if TYPE_CHECKING:
+    from crescando.engine.storage.segment import Stored
+
+TAIL_ROWS = 1 << 13
+"""The buckets are rebuilt when the appended rows exceed both this and a sixteenth of the others."""
+
+RUN_BITS = 16
+"""Width of a run number."""
+
+_HASH_ROWS = 1 << 15
+"""Rows hashed at a time, which keeps the intermediate arrays in the cache."""
+
+_FACTOR = 0x9E37_79B9_7F4A_7C15
+_WORD = (1 << 64) - 1
+
+
+def hash_key(words: Sequence[Any]) -> Any:
+    """Return the 24-bit hash of one key given as integers, or of many given as uint64 arrays."""
+    state = 0
+    for word in words:
+        state = (state ^ word) * _FACTOR & _WORD
+        state ^= state >> 32
+    return (state * _FACTOR & _WORD) >> 40
+
+
+def hash_keys(words: Sequence[I64]) -> I64:
+    """Return the hashes of keys given as one array of order keys or codes per column."""
+    hashes: I64 = hash_key([word.view(np.uint64) for word in words]).view(np.int64)
+    return hashes
+
+
+class Locator:
+    """The key index of one segment, which each lookup first brings up to date. Not thread-safe."""
+
+    def __init__(self, key_ids: Sequence[int]) -> None:
+        self.key_ids = key_ids
+        self._n_built = self._n_rows = self._run_shift = 0
+        self._bucket_shift = 24
+        self._starts = np.zeros(2, np.int32)
+        self._marks = b""
+        self._runs = self._tail = np.zeros(0, np.uint16)
+
+    @property
+    def n_bytes(self) -> int:
+        """Memory use in bytes."""
+        return self._starts.nbytes + len(self._marks) + self._runs.nbytes + self._tail.nbytes
+
+    def _update(self, segment: Stored) -> None:
+        n_rows = segment.n_rows
+        is_due = n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
+        first = 0 if is_due else self._n_rows
+        hashes = np.empty(n_rows - first, np.int32)
+        for start in range(first, n_rows, _HASH_ROWS):
+            stop = min(start + _HASH_ROWS, n_rows)
+            words = [order_keys(segment.data[key][start:stop]) for key in self.key_ids]
+            hashes[start - first : stop - first] = hash_keys(words)
+        if is_due:
+            self._build(segment, hashes)
+        else:
+            self._tail = np.concatenate((self._tail, hashes.astype(np.uint16)))
+        self._n_rows = n_rows
+
+    def _build(self, segment: Stored, hashes: Any) -> None:
+        bits = min(max(len(hashes).bit_length() - 5, 0), 16)
+        buckets = (hashes >> (24 - bits)).astype(np.uint16)
+        rows = np.argsort(buckets, kind="stable")
+        if segment.alive is not None:
+            rows = rows[segment.alive[rows]]
+            buckets = buckets[rows]
+        self._bucket_shift, self._run_shift = 24 - bits, max((len(hashes) - 1).bit_length() - RUN_BITS, 0)
+        self._starts = np.append(0, np.bincount(buckets, minlength=1 << bits).cumsum()).astype(np.int32)
+        self._marks = hashes.astype(np.uint8)[rows].tobytes()
+        self._runs = (rows >> self._run_shift).astype(np.uint16)
+        self._tail, self._n_built = np.zeros(0, np.uint16), len(hashes)
+
+    def find_one(self, segment: Stored, key: Sequence[int], hashed: int) -> int:
+        """Return the live row that has a key without floats, or -1."""
+        if segment.n_rows != self._n_rows:
+            self._update(segment)
+        bucket, mark = hashed >> self._bucket_shift, hashed & 0xFF
+        at, end = self._starts.item(bucket) - 1, self._starts.item(bucket + 1)
+        while (at := self._marks.find(mark, at + 1, end)) >= 0:
+            start = self._runs.item(at) << self._run_shift
+            stop = min(start + (1 << self._run_shift), self._n_built)
+            for row, word in enumerate(segment.data[self.key_ids[0]][start:stop].tolist(), start):
+                if word == key[0] and self._has(segment, row, key):
+                    return row
+        if self._n_rows > self._n_built:
+            same = self._tail == hashed & 0xFFFF
+            if segment.alive is not None:
+                same &= segment.alive[self._n_built : self._n_rows]
+            for row in same.nonzero()[0].tolist():
+                if self._has(segment, self._n_built + row, key):
+                    return int(self._n_built + row)
+        return -1
+
+    def _has(self, segment: Stored, row: int, key: Sequence[int]) -> bool:
+        if segment.alive is not None and not segment.alive[row]:
+            return False
+        return [segment.data[column].item(row) for column in self.key_ids] == list(key)
+
+    def find(self, segment: Stored, words: Sequence[I64], hashes: I64) -> tuple[I64, I64]:
+        """Return the live rows that have one of some keys, ascending, and the index of each row's key."""
+        if segment.n_rows != self._n_rows:
+            self._update(segment)
+        found = [self._in_buckets(hashes)] if self._n_built else []
+        if len(self._tail) or not found:
+            found.append(self._in_tail(segment, hashes & 0xFFFF))
+        rows, keys = (np.concatenate(each) for each in zip(*found, strict=True))
+        for column, word in zip(self.key_ids, words, strict=True):
+            same = (order_keys(segment.data[column][rows]) == word[keys]).nonzero()[0]
+            rows, keys = rows[same], keys[same]
+        pairs = rows << 32 | keys
+        # Two entries of a bucket can have the same fingerprint and run.
+        pairs = np.unique(pairs if segment.alive is None else pairs[segment.alive[rows]])
+        return pairs >> 32, pairs & 0xFFFF_FFFF
+
+    def _in_buckets(self, hashes: I64) -> tuple[I64, I64]:
+        buckets = hashes >> self._bucket_shift
+        starts = self._starts[buckets].astype(np.int64)
+        counts = self._starts[buckets + 1] - starts
+        entries = expand(starts, counts)
+        marks = np.frombuffer(self._marks, np.uint8)[entries]
+        hits = (marks == hashes.astype(np.uint8).repeat(counts)).nonzero()[0]
+        length = 1 << self._run_shift
+        rows = self._runs[entries[hits], None].astype(np.int64) * length + np.arange(length)
+        keys = counts.cumsum().searchsorted(hits, "right")
+        return np.minimum(rows.ravel(), self._n_built - 1), keys.repeat(length)
+
+    def _in_tail(self, segment: Stored, marks: I64) -> tuple[I64, I64]:
+        wanted = np.zeros(1 << 16, np.bool_)
+        wanted[marks] = True
+        hits = wanted.take(self._tail).nonzero()[0]
+        if segment.alive is not None:
+            hits = hits[segment.alive[self._n_built + hits]]
+        order = marks.argsort()
+        ordered, met = marks[order], self._tail[hits]
+        starts = ordered.searchsorted(met)
+        counts = ordered.searchsorted(met, "right") - starts
+        return (self._n_built + hits).repeat(counts), order[expand(starts, counts)]
