@@ -1,18 +1,16 @@
-"""Many operations at once, column by column; and the operations of a batch by shape.
+"""The entries of a batch, and their grouping by shape.
 
-Rules of the file: an entry of a batch is one operation, a run of operations of
-one sender and shape, or several of these whose operations alternate in the
-order. What each form says is the same; runs say it without a Python object for
-each operation. From here on the operations of a shape are parallel arrays
-(`Members`).
+A storage process passes a flat sequence in log order: an `Operation` each, or `Operations` for a long
+run of one sender and shape, which needs no Python object per operation.
 """
 
 from __future__ import annotations
 
+from collections import defaultdict
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass, field
-from operator import attrgetter
-from typing import Any, TypeVar
+from dataclasses import dataclass
+from itertools import groupby
+from typing import Any, TypeVar, cast
 
 import msgspec
 import numpy as np
@@ -246,113 +244,62 @@ class Members:
         return [(self.sender_of(int(run[0])), run) for run in runs]
 
 
-@dataclass(slots=True)
-class _Bunch:
-    """The pieces of one shape, as a batch is read."""
-
-    shape: Shape
-    order: list[I64] = field(default_factory=list)
-    given: list[list[Operation] | Operations] = field(default_factory=list)
-
-
 def by_shape(entries: Sequence[Plain]) -> list[tuple[Shape, Members]]:
-    """Give the operations of a batch, shape by shape in the order of first occurrence.
-
-    Shapes are told apart by identity: a shape that comes twice as two objects
-    comes out twice.
-    """
-    bunches: dict[int, _Bunch] = {}
-    start = place = 0
-    for at, entry in enumerate(entries):
-        if isinstance(entry, Operation):
-            place += 1
-            continue
-        alone = entries[start:at]
-        _take(bunches, alone, np.arange(place - len(alone), place))
-        start = at + 1
-        parts, ranks = _parts(entry)
-        for part, rank in zip(parts, ranks, strict=True):
-            _take(bunches, part, rank + place)
-        place += sum(map(len, parts))
-    alone = entries[start:]
-    _take(bunches, alone, np.arange(place - len(alone), place))
-    return [(bunch.shape, _members(bunch)) for bunch in bunches.values()]
+    """Group a batch by the identity of its shapes, in order of first occurrence."""
+    pieces: dict[int, tuple[Shape, list[Members]]] = {}
+    start = 0
+    for kind, some in groupby(entries, type):
+        if kind is Operations:
+            found = []
+            for run in cast("Iterable[Operations]", some):
+                found.append((run.shape, _of_run(run, start)))
+                start += len(run)
+        else:
+            operations = singles(some)
+            found = _of_singles(operations, start)
+            start += len(operations)
+        for shape, members in found:
+            pieces.setdefault(id(shape), (shape, []))[1].append(members)
+    return [(shape, join(some)) for shape, some in pieces.values()]
 
 
-def _parts(entry: Operations | Interleaved) -> tuple[Sequence[Part], list[I64]]:
-    """Give the parts of an entry, and where the operations of each come in it."""
-    if isinstance(entry, Interleaved):
-        return entry.parts, entry.ranks()
-    return (entry,), [np.arange(len(entry))]
+def _of_run(run: Operations, start: int) -> Members:
+    n = len(run)
+    order, step, sender = np.arange(start, start + n), np.full(n, -1), np.zeros(n, np.int64)
+    return Members(
+        order, run.position, run.number, step, sender, run.scope, [run.sender], list(run.scopes), [run]
+    )
 
 
-def _take(bunches: dict[int, _Bunch], some: Sequence[Any] | Operations, order: I64) -> None:
-    """Take a run, or single operations, at some places in the batch."""
-    if isinstance(some, Operations):
-        bunch = bunches.setdefault(id(some.shape), _Bunch(some.shape))
-        bunch.order.append(order)
-        bunch.given.append(some)
-    elif some:
-        _take_singles(bunches, some, order)
-
-
-def _take_singles(bunches: dict[int, _Bunch], some: Sequence[Any], order: I64) -> None:
-    """Sort single operations into their bunches."""
-    shapes = list(map(attrgetter("shape"), some))
-    ids = np.fromiter(map(id, shapes), np.int64, len(some))
-    if (ids == ids[0]).all():
-        bunch = bunches.setdefault(int(ids[0]), _Bunch(shapes[0]))
-        bunch.order.append(order)
-        bunch.given.append(list(some))
-        return
-    by_id = np.argsort(ids, kind="stable")
-    ordered = ids[by_id]
-    starts = np.append(True, ordered[1:] != ordered[:-1]).nonzero()[0]
-    for places in sorted(np.split(by_id, starts[1:]), key=lambda places: int(places[0])):
-        shape = shapes[int(places[0])]
-        bunch = bunches.setdefault(id(shape), _Bunch(shape))
-        bunch.order.append(order[places])
-        bunch.given.append([some[place] for place in places.tolist()])
-
-
-def _numbered(items: Sequence[V]) -> tuple[I64, list[V]]:
-    """Give each item's index among the distinct ones, and these in the order in which they first occur."""
-    ids = np.fromiter(map(id, items), np.int64, len(items))
-    if (ids == ids[0]).all():
-        return np.zeros(len(items), np.int64), [items[0]]
-    # Hashing each object once, not each mention of it.
-    _, first, inverse = np.unique(ids, return_index=True, return_inverse=True)
-    known: dict[V, int] = {}
-    numbers = np.empty(len(first), np.int64)
-    for place in np.argsort(first).tolist():
-        numbers[place] = known.setdefault(items[int(first[place])], len(known))
-    return numbers[inverse], list(known)
-
-
-def _members(bunch: _Bunch) -> Members:
-    pieces = [_piece(given, order) for given, order in zip(bunch.given, bunch.order, strict=True)]
-    return merge(pieces)
-
-
-def _piece(given: list[Operation] | Operations, order: I64) -> Members:
-    n = len(given)
-    if isinstance(given, Operations):
-        step, sender = np.full(n, -1), np.zeros(n, np.int64)
-        senders, scopes = [given.sender], list(given.scopes)
-        return Members(
-            order, given.position, given.number, step, sender, given.scope, senders, scopes, [given]
-        )
-    sender, senders = _numbered(list(map(attrgetter("sender"), given)))
-    scope, scopes = _numbered(list(map(attrgetter("scope"), given)))
-    position = np.fromiter(map(attrgetter("position"), given), np.int64, n)
-    number = np.fromiter(map(attrgetter("number"), given), np.int64, n)
-    step = np.fromiter(map(attrgetter("step"), given), np.int64, n)
-    parameters = list(map(attrgetter("parameters"), given))
-    return Members(order, position, number, step, sender, scope, senders, scopes, [parameters])
+def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, Members]]:
+    """Group operations by shape; the arrays of all groups are views of one."""
+    groups: defaultdict[int, list[tuple[int, Operation]]] = defaultdict(list)
+    for placed in enumerate(operations, start):
+        groups[id(placed[1].shape)].append(placed)
+    flat: list[int] = []
+    lists = []
+    for group in groups.values():
+        first = group[0][1]
+        senders, scopes, rows = {first.sender: 0}, {first.scope: 0}, []
+        for place, each in group:
+            who = 0 if each.sender is first.sender else senders.setdefault(each.sender, len(senders))
+            where = 0 if each.scope is first.scope else scopes.setdefault(each.scope, len(scopes))
+            flat += place, each.position, each.number, each.step, who, where
+            rows.append(each.parameters)
+        lists.append((first.shape, list(senders), list(scopes), rows))
+    order, position, number, step, sender, scope = np.array(flat, np.int64).reshape(-1, 6).T.copy()
+    found, at = [], slice(0, 0)
+    for shape, own_senders, own_scopes, rows in lists:
+        at = slice(at.stop, at.stop + len(rows))
+        arrays = order[at], position[at], number[at], step[at], sender[at], scope[at]
+        found.append((shape, Members(*arrays, own_senders, own_scopes, [rows])))
+    return found
 
 
 def merge(pieces: Sequence[Members]) -> Members:
     """Put operations of equal shapes into one order."""
+    if len(pieces) == 1:
+        return pieces[0]
     whole = join(sorted(pieces, key=lambda piece: int(piece.order[0])))
     if (whole.order[1:] > whole.order[:-1]).all():
         return whole

@@ -9,7 +9,8 @@ the allow-list before use.
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+import struct
+from collections.abc import Iterator, Sequence
 from enum import Enum
 from itertools import chain, repeat
 from typing import TYPE_CHECKING, Any
@@ -295,6 +296,53 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         return values
 
 
+class Row(Sequence[Column]):
+    """The parameters of a one-row insert or upsert: one-row columns, which are built only on access.
+
+    Parameters
+    ----------
+    types : tuple of DataType
+    values : tuple
+        Physical values that fit the dtypes of `types`; None is NULL.
+    """
+
+    __slots__ = ("_columns", "types", "values")
+
+    def __init__(self, types: tuple[DataType, ...], values: tuple[Any, ...]) -> None:
+        self.types = types
+        self.values = values
+        self._columns: tuple[Column, ...] | None = None
+
+    @staticmethod
+    def join(rows: Sequence[Row]) -> tuple[Column, ...]:
+        """Return rows of equal types as columns."""
+        return tuple(map(_column_of, rows[0].types, zip(*[row.values for row in rows], strict=True)))
+
+    def __len__(self) -> int:
+        return len(self.types)
+
+    def __getitem__(self, index: Any) -> Any:
+        if self._columns is None:
+            self._columns = Row.join((self,))
+        return self._columns[index]
+
+    def __iter__(self) -> Iterator[Column]:
+        return iter(self[:])
+
+    def __repr__(self) -> str:
+        return f"Row({self.types!r}, {self.values!r})"
+
+
+def _column_of(kind: DataType, values: Sequence[Any]) -> Column:
+    valid = np.array([value is not None for value in values]) if None in values else None
+    codes: dict[Any, int] = {}
+    if kind in _TEXTUAL:
+        values = [0 if value is None else codes.setdefault(value, len(codes)) for value in values]
+    elif valid is not None:
+        values = [0 if value is None else value for value in values]
+    return Column(kind, np.array(values, PHYSICAL[kind]), valid, Texts.of(codes) if codes else NO_TEXTS)
+
+
 class Operation(msgspec.Struct, frozen=True, gc=False):
     """A delivered operation, ready to execute.
 
@@ -308,7 +356,7 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     shape : Shape
     parameters : tuple
         Physical constants in the order of `Parameter.index` (a tuple for IN);
-        for insert and upsert, one `Column` per entry of ``shape.columns``.
+        for insert and upsert, one `Column` per entry of ``shape.columns``, possibly as a `Row`.
     scope : Scope
         The key ranges for which this process reports results.
     step : int
@@ -398,6 +446,59 @@ _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_a
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
 
 
+# A `Row` has the encoding of its columns, written and read without arrays.
+_Ext = msgspec.msgpack.Ext
+_ROW_DECODER = msgspec.msgpack.Decoder(list[tuple[DataType, _Ext, _Ext | None, _Ext]])
+_ROW_BYTES_MAX = 1 << 14
+_TEXTUAL = {DataType.STRING: False, DataType.BYTES: True}
+_CELLS = {
+    kind: (b"\x03" + dtype.str.encode(), struct.Struct("=4s" + ("q" if dtype == np.int64 else dtype.char)))
+    for kind, dtype in PHYSICAL.items()
+}
+_ONE_STRING = struct.Struct("<BBQII")
+_NULL, _NO_STRINGS = _encode_array(np.zeros(1, np.bool_)), _encode_array(NO_TEXTS)
+
+
+def _encode_row(row: Row) -> bytes:
+    cells = []
+    for kind, value in zip(row.types, row.values, strict=True):
+        head, cell = _CELLS[kind]
+        valid, strings = None, _NO_STRINGS
+        if value is None:
+            value, valid = 0, _NULL
+        elif kind in _TEXTUAL:
+            data = value if _TEXTUAL[kind] else value.encode()
+            value, strings = 0, _Ext(2, _ONE_STRING.pack(_TEXTUAL[kind], 4, 1, 0, len(data)) + data)
+        cells.append((kind._value_, _Ext(1, cell.pack(head, value)), valid, strings))
+    return _ENCODER.encode(cells)
+
+
+def decode_row(data: bytes) -> Row | None:
+    """Decode the parameters of an insert or upsert; None unless they are one short, canonical row."""
+    if len(data) > _ROW_BYTES_MAX:
+        return None
+    types, values = [], []
+    try:
+        for kind, array, valid, strings in _ROW_DECODER.decode(data):
+            expected, cell = _CELLS[kind]
+            head, value = cell.unpack(array.data)
+            if head != expected or array.code != 1 or (value is True and array.data[-1] != 1):
+                return None
+            if valid is None and kind in _TEXTUAL:
+                body = strings.data[_ONE_STRING.size :]
+                header = _ONE_STRING.unpack_from(strings.data)
+                if value or strings.code != 2 or header != (_TEXTUAL[kind], 4, 1, 0, len(body)):
+                    return None
+                value = bytes(body) if _TEXTUAL[kind] else str(body, "utf-8")
+            elif strings != _NO_STRINGS or (valid is not None and (value or valid != _NULL)):
+                return None
+            types.append(kind)
+            values.append(value if valid is None else None)
+    except (msgspec.MsgspecError, struct.error, ValueError):
+        return None
+    return Row(tuple(types), tuple(values))
+
+
 class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """One message's payload: which shape of the submission, and its parameters.
 
@@ -418,11 +519,14 @@ _CALL_DECODER = msgspec.msgpack.Decoder(Call)
 _SHAPES_DECODER = msgspec.msgpack.Decoder(tuple[bytes, ...])
 
 
+_WITH_ROWS = Kind.INSERT, Kind.UPSERT
 _NO_STEPS = _ENCODER.encode(())
 
 
-def encode_parameters(shape: Shape, parameters: tuple[Any, ...]) -> bytes:
+def encode_parameters(shape: Shape, parameters: tuple[Any, ...] | Row) -> bytes:
     """Encode an operation's parameters."""
+    if not isinstance(parameters, tuple) and isinstance(parameters, Row):
+        return _encode_row(parameters)
     if _are_columns(parameters):
         return b"".join(_encode_columns(parameters))
     return _ENCODER.encode(parameters)
@@ -444,11 +548,13 @@ def _are_columns(parameters: tuple[Any, ...]) -> bool:
 
 def decode_parameters(shape: Shape, data: bytes) -> tuple[Any, ...]:
     """Decode what `encode_parameters` wrote, as the shape's kind demands."""
-    if shape.kind in (Kind.INSERT, Kind.UPSERT):
+    if shape.kind in _WITH_ROWS:
         return _COLUMNS_DECODER.decode(data)
-    return tuple(
-        tuple(value) if isinstance(value, list) else value for value in _CONSTANTS_DECODER.decode(data)
-    )
+    values = _CONSTANTS_DECODER.decode(data)
+    for value in values:
+        if type(value) is list:
+            return tuple([tuple(each) if type(each) is list else each for each in values])
+    return values
 
 
 def encode_call(shape: int, parameters: bytes, then: tuple[Call, ...] = ()) -> bytes:
