@@ -461,8 +461,9 @@ def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
     for arc in config.ring.arcs:
         digests = {
             world.nodes[process].engine.digest_loads(arc)
-            for process in world.storages()
-            if process in facts.correct and arc in config.owned_arcs(process)
+            for process, core in world.storages().items()
+            # An owner may lack a chunk of an open load, which then cannot be committed.
+            if process in facts.correct and arc in config.owned_arcs(process) and not core.staging.n_lacking
         }
         if len(digests) > 1:
             found.append(f"loads: owners of {arc} have staged different rows")
