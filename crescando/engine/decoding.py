@@ -77,26 +77,18 @@ class Calls:
 
     Attributes
     ----------
-    payload : bytes
-        All payloads, and padding.
     data : ndarray of uint8
-        The same.
+        All payloads, and padding.
     shape : ndarray of int64, shape (n,)
         Numbers of their shapes.
     start, stop : ndarray of int64, shape (n,)
         Where the parameters of each lie.
     """
 
-    payload: bytes
     data: U8
     shape: I64
     start: I64
     stop: I64
-
-    def encoded(self, places: I64) -> list[bytes]:
-        """Give the parameters of some calls, as `encode_parameters` wrote them."""
-        bounds = zip(self.start[places].tolist(), self.stop[places].tolist(), strict=True)
-        return [self.payload[start:stop] for start, stop in bounds]
 
 
 def read_calls(payload: bytes, offsets: I64) -> Calls | None:
@@ -121,7 +113,7 @@ def read_calls(payload: bytes, offsets: I64) -> Calls | None:
     stop = begin + length
     if not present.all() or (stop + 1 != end).any() or (data[stop] != _NO_MORE_STEPS).any():
         return None
-    return Calls(payload, data, shape.astype(np.int64), begin, stop)
+    return Calls(data, shape.astype(np.int64), begin, stop)
 
 
 def read_columns(calls: Calls, places: I64, layout: tuple[DataType, ...]) -> tuple[Column, ...] | None:

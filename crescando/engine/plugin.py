@@ -8,6 +8,8 @@ from functools import partial
 from itertools import groupby
 from typing import Any, cast
 
+from msgspec.structs import replace
+
 from crescando.engine.base import (
     BasicEngine,
     BulkLoad,
@@ -23,7 +25,7 @@ from crescando.engine.base import (
 from crescando.engine.parallel import Workers
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
-from crescando.engine.statement.shape import Shape
+from crescando.engine.statement.shape import Operation, Shape
 from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin
 from crescando.types import ProcessId, Scope
@@ -108,6 +110,10 @@ class _Adapter(_Attributed):
         return partial(self._call, name) if callable(getattr(self._inner, name, None)) else None
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
+        # Plug-ins are promised tuples, which a `Row` is not.
+        entries = [
+            replace(x, parameters=tuple(x.parameters)) if isinstance(x, Operation) else x for x in entries
+        ]
         if "bulk load" in self._capabilities:
             return list(self._call("execute", entries, cancelled))
         results: list[Results] = []

@@ -105,8 +105,8 @@ class StorageLimits:
     cycle_operations : int
         Maximum number of operations that share one scan cycle. Bounds the latency of each operation.
     cycle_s : float
-        Target duration of one scan cycle, based on estimated costs. It drops to 30% while some clients
-        have few reads queued and others many.
+        Target duration of one scan cycle, based on estimated costs. It grows up to eightfold when several
+        statements share a scan, and drops to 30% while some clients have few reads queued and others many.
     backlog_s : float
         Estimated duration of queued work above which the process applies backpressure by delaying
         confirmations. Excess work then waits at the routers instead of delaying other clients.

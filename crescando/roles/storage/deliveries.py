@@ -8,19 +8,20 @@ below 0 from here on, since their numbers are no messages'.
 from __future__ import annotations
 
 from collections.abc import Callable
+from itertools import pairwise
 from typing import Any
 
 import msgspec
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.shape import (
+    Call,
     Kind,
     Operation,
-    Shape,
     decode_call,
     decode_parameters,
+    decode_row,
     decode_shapes,
-    encode_call,
 )
 from crescando.protocol.loads import ORDERED_CHUNK, ChunkOrder, decode_chunk
 from crescando.roles.limits import StorageLimits
@@ -30,16 +31,16 @@ from crescando.roles.storage.outcome_cache import Ledger
 from crescando.roles.storage.persistence import JournalStep
 from crescando.roles.storage.scheduler.admission import Admission
 from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, KnownShape, Shapes, decode_together
+from crescando.roles.storage.scheduler.decoding import OPERATION_BYTES, KnownShape, Shapes, decode_runs
 from crescando.routing.batch import Delivery
 from crescando.types import MessageKind, ProcessId, Scope
 
-_CONFIG = int(MessageKind.CONFIG)
+_CONFIG, _READ, _WRITE = int(MessageKind.CONFIG), int(MessageKind.READ), int(MessageKind.WRITE)
+_READ_KIND, _WITH_ROWS = Kind.READ, (Kind.INSERT, Kind.UPSERT)
+_UNDECODABLE = msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError
 
-_WRITE = int(MessageKind.WRITE)
-
-_ORDERED_CHUNK = encode_call(ORDERED_CHUNK, b"")[:2]
-"""How the payload of such a message begins."""
+LARGE_BYTES = 4096
+"""A larger operation is queued separately, because a bunch knows only the mean size of its operations."""
 
 Stage = Callable[[ChunkOrder, ProcessId, int, int, Scope], None]
 
@@ -92,61 +93,12 @@ class Arrivals:
         self._transaction_refusal = transaction_refusal
 
     def take(self, part: Delivery) -> None:
-        """Queue what was delivered in the order."""
-        shapes = _shapes_of(part)
-        together = None if (part.kind == _CONFIG).any() else self._decode_together(part, shapes)
-        if together is not None:
-            ledger = self._ledger(part.sender)
-            together = _without_called_off(together, ledger)
-            for bunch in together:
-                ledger.enter(bunch)
-            self.waiting.put_all(together)
-            return
-        for index in range(len(part)):
-            at, number = int(part.position[index]), int(part.number[index])
-            if part.kind[index] == _CONFIG:
-                self._apply(part, index)
-                continue
-            scope = part.scope_of(index)
-            ledger = self._ledger(part.sender)
-            chunk = _chunk_of(part, index)
-            if chunk is not None:
-                ledger.scopes[number] = scope, True
-                self._stage(chunk, part.sender, number, at, scope)
-                continue
-            operations = self._decode(part, index, shapes)
-            refusal = "" if operations else MALFORMED
-            if len(operations) > 1:
-                # Routers see only the first table of a transaction.
-                refusal = self._transaction_refusal([each.shape.table for each in operations])
-            if refusal:
-                failed = Failed(number, at, scope, "invalid", (), refusal)
-                ledger.keep_failed(failed, self._records_max)
-                self._fail(part.sender, failed)
-                continue
-            is_write = operations[0].shape.kind is not Kind.READ
-            if _is_called_off(operations[0], ledger):
-                continue
-            ledger.scopes[number] = (scope, is_write)
-            self._append(part, index, operations)
+        """Queue messages of the log."""
+        self._take(part, None)
 
     def take_reads(self, part: Delivery, at: int) -> None:
-        """Queue reads outside the order of one client at a position, behind everything delivered."""
-        shapes = _shapes_of(part)
-        attempts = msgspec.structs.replace(part, number=-part.number)
-        together = self._decode_together(attempts, shapes)
-        ledger = self._ledger(part.sender)
-        if together is not None and all(bunch.is_read for bunch in together):
-            self.waiting.put_all(_without_called_off(together, ledger))
-            return
-        for index in range(len(attempts)):
-            operations = self._decode(attempts, index, shapes)
-            if operations and operations[0].shape.kind is Kind.READ:
-                if not _is_called_off(operations[0], ledger):
-                    self._append(attempts, index, operations)
-                continue
-            number, scope = int(attempts.number[index]), attempts.scope_of(index)
-            self._fail(part.sender, Failed(number, at, scope, "invalid", (), MALFORMED))
+        """Queue one client's reads that bypass the log, at a position behind everything delivered."""
+        self._take(msgspec.structs.replace(part, number=-part.number), at)
 
     def call_off(self, client: ProcessId, numbers: set[int]) -> set[int]:
         """Drop reads for whose answers nobody waits; gives those that do not wait here."""
@@ -160,88 +112,119 @@ class Arrivals:
             ledger.call_off(number)
         return left
 
-    def _append(self, part: Delivery, index: int, operations: tuple[Operation, ...]) -> None:
-        n_bytes = int(part.payload_offsets[index + 1] - part.payload_offsets[index])
-        n_bytes += OPERATION_BYTES * len(operations)
-        work = operations[0] if len(operations) == 1 else operations
-        self.waiting.put(work, operations[0].position, n_bytes)
+    def _take(self, part: Delivery, reads_at: int | None) -> None:
+        shapes, done = _Shared(part.shared, self.shapes), 0
+        for start, run in decode_runs(part, shapes.__getitem__):
+            if reads_at is None or run.is_read:
+                self._take_each(part, done, start, shapes, reads_at)
+                self._queue(run, reads_at)
+                done = start + len(run)
+        self._take_each(part, done, len(part.number), shapes, reads_at)
 
-    def _decode_together(self, part: Delivery, shapes: tuple[bytes, ...]) -> list[Bunch] | None:
-        """Give the operations, shape by shape; None if any message has to be looked at alone."""
+    def _take_each(
+        self, part: Delivery, start: int, stop: int, shapes: _Shared, reads_at: int | None
+    ) -> None:
+        """Decode messages individually; consecutive plain operations become one bunch."""
+        sender, payload, scopes = part.sender, part.payload, part.scopes
+        headers = [
+            x[start:stop].tolist() for x in (part.kind, part.table, part.position, part.number, part.scope)
+        ]
+        spans = pairwise(part.payload_offsets[start : stop + 1].tolist())
+        plain: list[Operation] = []
+        n_bytes, is_read = 0, True
+        for index, (low, high), kind, table, at, number, scope in zip(
+            range(start, stop), spans, *headers, strict=True
+        ):
+            call = operation = None
+            if kind == _READ or (kind == _WRITE and reads_at is None):
+                try:
+                    call = decode_call(payload[low:high])
+                    if not call.then and (known := shapes[call.shape]) and known.shape.table == table:
+                        parameters = _parameters(known, call, kind)
+                        operation = Operation(at, sender, number, known.shape, parameters, scopes[scope])
+                except _UNDECODABLE:
+                    call = None
+            if operation is not None and high - low <= LARGE_BYTES:
+                plain.append(operation)
+                n_bytes += high - low
+                is_read = is_read and kind == _READ
+                continue
+            if plain:
+                self._queue(Bunch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
+                plain, n_bytes, is_read = [], 0, True
+            if operation is not None:
+                self._queue(Bunch((operation,), high - low + OPERATION_BYTES, kind == _READ), reads_at)
+            elif reads_at is not None:
+                self._fail(sender, Failed(number, reads_at, scopes[scope], "invalid", (), MALFORMED))
+            elif kind == _CONFIG:
+                self._apply(part, index)
+            elif refusal := self._take_compound(part, index, call, shapes, high - low):
+                failed = Failed(number, at, scopes[scope], "invalid", (), refusal)
+                self._ledger(sender).keep_failed(failed, self._records_max)
+                self._fail(sender, failed)
+        if plain:
+            self._queue(Bunch(plain, n_bytes // len(plain) + OPERATION_BYTES, is_read), reads_at)
 
-        def shape_of(code: int) -> KnownShape | None:
-            return self.shapes.of(shapes[code]) if 0 <= code < len(shapes) else None
+    def _queue(self, bunch: Bunch, reads_at: int | None) -> None:
+        ledger = self._ledger(bunch.sender)
+        if ledger.forgotten:
+            bunch, cancelled = bunch.without_reads(ledger.forgotten)
+            for number in cancelled:
+                del ledger.forgotten[number]
+            if not len(bunch):
+                return
+        if reads_at is None:
+            ledger.enter(bunch)
+        self.waiting.put_bunch(bunch)
 
-        return decode_together(part, shape_of)
-
-    def _decode(self, part: Delivery, index: int, shapes: tuple[bytes, ...]) -> tuple[Operation, ...]:
-        """Give the operation, or a transaction's; none if no honest client could have sent it."""
-        found: list[tuple[Shape, tuple[Any, ...]]] = []
+    def _take_compound(
+        self, part: Delivery, index: int, call: Call | None, shapes: _Shared, n_bytes: int
+    ) -> str:
+        """Queue a transaction or a chunk of a load; returns the reason if the message is refused."""
+        if call is None or part.kind.item(index) != _WRITE:
+            return MALFORMED
+        at, number, scope = part.position.item(index), part.number.item(index), part.scope_of(index)
+        steps = []
         try:
-            calls = decode_call(part.payload_of(index)).steps
-            for call in calls:
-                known = self.shapes.of(shapes[call.shape]) if call.shape >= 0 else None
-                if known is None or not _is_routed_as(known.shape, part, index, step=len(found)):
-                    return ()
-                found.append((known.shape, decode_parameters(known.shape, call.parameters)))
-        except (msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError):
-            return ()
-        at, number, scope = int(part.position[index]), int(part.number[index]), part.scope_of(index)
-        if len(found) == 1:
-            return (Operation(at, part.sender, number, *found[0], scope),)
-        return tuple(
-            Operation(at, part.sender, number, *shape_and_parameters, scope, step)
-            for step, shape_and_parameters in enumerate(found)
-        )
+            chunk = decode_chunk(call.parameters) if call.shape == ORDERED_CHUNK else None
+            for step, each in enumerate(call.steps if chunk is None else ()):
+                known = shapes[each.shape]
+                # Routers see only the first table of a transaction.
+                if known is None or (not step and known.shape.table != part.table.item(index)):
+                    return MALFORMED
+                parameters = _parameters(known, each, _WRITE)
+                steps.append(Operation(at, part.sender, number, known.shape, parameters, scope, step))
+        except _UNDECODABLE:
+            return MALFORMED
+        if steps and (refusal := self._transaction_refusal([each.shape.table for each in steps])):
+            return refusal
+        self._ledger(part.sender).scopes[number] = scope, True
+        if chunk is None:
+            self.waiting.put(steps, at, n_bytes + OPERATION_BYTES * len(steps))
+        else:
+            self._stage(chunk, part.sender, number, at, scope)
+        return ""
 
 
-def _chunk_of(part: Delivery, index: int) -> ChunkOrder | None:
-    """Give the order of a chunk, if that is what a message is."""
-    payload = part.payload_of(index)
-    if payload[:2] != _ORDERED_CHUNK or part.kind[index] != _WRITE:
-        return None
-    try:
-        return decode_chunk(decode_call(payload).parameters)
-    except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
-        return None
+class _Shared(dict[int, KnownShape | None]):
+    """The shapes of one delivery by number, decoded on first use; None if malformed."""
+
+    def __init__(self, shared: bytes, shapes: Shapes) -> None:
+        self._shapes = shapes
+        try:
+            self._bodies = decode_shapes(shared)
+        except _UNDECODABLE:
+            self._bodies = ()
+
+    def __missing__(self, code: int) -> KnownShape | None:
+        known = self[code] = self._shapes.of(self._bodies[code]) if 0 <= code < len(self._bodies) else None
+        return known
 
 
-def _shapes_of(part: Delivery) -> tuple[bytes, ...]:
-    """Give the shapes that a delivery's payloads share; none if they are malformed."""
-    try:
-        return decode_shapes(part.shared) if part.shared else ()
-    except (msgspec.MsgspecError, ValueError):
-        return ()
-
-
-def _is_called_off(operation: Operation, ledger: Ledger) -> bool:
-    """Whether an operation is a read that was called off before it came; asked once."""
-    if operation.shape.kind is not Kind.READ or operation.number not in ledger.forgotten:
-        return False
-    del ledger.forgotten[operation.number]
-    return True
-
-
-def _without_called_off(bunches: list[Bunch], ledger: Ledger) -> list[Bunch]:
-    """Leave out reads that were called off before they came."""
-    if not ledger.forgotten:
-        return bunches
-    left = []
-    for bunch in bunches:
-        wanted, unwanted = bunch.without_reads(ledger.forgotten)
-        for number in unwanted:
-            del ledger.forgotten[number]
-        if len(wanted):
-            left.append(wanted)
-    return left
-
-
-def _is_routed_as(shape: Shape, part: Delivery, index: int, *, step: int) -> bool:
-    """Whether the routing header tells the truth: a write sent as a read would reach one replica only.
-
-    It names the table of a transaction's first write; all others are writes too.
-    """
-    is_read = bool(part.kind[index] == MessageKind.READ)
-    if step:
-        return not is_read and shape.kind is not Kind.READ
-    return (shape.kind is Kind.READ) == is_read and shape.table == part.table[index]
+def _parameters(known: KnownShape, call: Call, kind: int) -> Any:
+    shape = known.shape
+    if (shape.kind is _READ_KIND) != (kind == _READ):
+        # A write routed as a read would reach only one replica.
+        raise ValueError(MALFORMED)
+    row = decode_row(call.parameters) if shape.kind in _WITH_ROWS else None
+    return row or decode_parameters(shape, call.parameters)

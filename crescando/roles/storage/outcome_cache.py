@@ -22,11 +22,13 @@ import numpy as np
 
 from crescando.engine.base import Failed
 from crescando.engine.statement.operations import Operations
+from crescando.engine.statement.shape import Kind
 from crescando.engine.write_results import Written, cut_written
 from crescando.protocol.messages import Inquire, Inquired, Queued
 from crescando.roles.storage.scheduler.batches import Bunch
 from crescando.types import FULL_RING, ProcessId, Scope
 
+_READ = Kind.READ
 _WHOLE: Scope = (FULL_RING,)
 _NOTHING: tuple[Scope, bool] = ((), True)
 
@@ -75,7 +77,9 @@ class WrittenRecord:
 
     def forget(self, upto: int) -> None:
         """Forget the writes up to a number."""
-        while self._pieces and _first_number(self._pieces[0]) <= upto:
+        while self._pieces and self._pieces[0].number.item(-1) <= upto:
+            self._count(self._pieces.popleft(), -1)
+        if self._pieces and _first_number(self._pieces[0]) <= upto:
             self._replace_first(self._pieces[0].after(upto))
         if self._late and _first_number(self._late[0]) <= upto:
             late, self._late = self._late, []
@@ -139,7 +143,8 @@ class WrittenRecord:
 
     def _count(self, written: Written, sign: int) -> None:
         self._n += sign * len(written)
-        self._returned_bytes += sign * sum(remark.returned_bytes for remark in written.remarks)
+        for remark in written.remarks:
+            self._returned_bytes += sign * remark.returned_bytes
 
 
 def _first_number(written: Written) -> int:
@@ -186,7 +191,8 @@ class Ledger:
         """Learn that operations wait to be executed."""
         work, is_write = bunch.work, not bunch.is_read
         if not isinstance(work, Operations):
-            self.scopes.update([(each.number, (each.scope, is_write)) for each in work])
+            for each in work:
+                self.scopes[each.number] = each.scope, each.shape.kind is not _READ
             return
         # Few objects for many operations.
         told = [(scope, is_write) for scope in work.scopes]
@@ -198,12 +204,12 @@ class Ledger:
 
     def keep_written(self, written: Written, limit: int) -> list[Written]:
         """Keep what writes did until the client has it; gives what is to be reported of it now."""
-        unknown = written.after(self.answered)
+        every = written.number.tolist()
+        unknown = written.after(self.answered) if every and every[0] <= self.answered else written
         # Of a write to what is only being copied here there is nothing to tell yet.
         if len(unknown) and unknown.arcs:
             self.written.keep(unknown, limit)
-        begins = written.begins
-        numbers = written.number[begins].tolist()
+        numbers = dict.fromkeys(every)  # The writes of a transaction share a number.
         scopes = [self.scopes.pop(number, _NOTHING)[0] for number in numbers]
         if self.report_all:
             scopes = [
@@ -215,10 +221,10 @@ class Ledger:
             parts = [written.within(scopes[0])]
         else:
             places: dict[Scope, list[int]] = {}
-            for place, scope in enumerate(scopes):
-                places.setdefault(scope, []).append(place)
-            owner = np.cumsum(begins) - 1
-            parts = [written.keep(np.isin(owner, some)).within(scope) for scope, some in places.items()]
+            scope_of = dict(zip(numbers, scopes, strict=True))
+            for place, number in enumerate(every):
+                places.setdefault(scope_of[number], []).append(place)
+            parts = [written.keep(np.array(some)).within(scope) for scope, some in places.items() if scope]
         return [part for part in parts if part.arcs]
 
     def keep_late(self, written: Written, limit: int) -> None:

@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from crescando.engine.base import Results
-from crescando.engine.statement.operations import Interleaved, Operations
+from crescando.engine.statement.operations import Operations
 from crescando.protocol.messages import Forget
 from crescando.protocol.requests import Request
 from crescando.roles.limits import StorageLimits
@@ -76,12 +76,12 @@ def test_what_comes_as_columns_is_answered_as_if_it_came_one_by_one(
         requests = [pick(rng) for _ in range(rng.choice((1, 10, 60)))]
         unwanted = rng.sample(range(numbers[client], numbers[client] + len(requests)), len(requests) // 10)
         runs_now = rng.random() < 0.7
-        for desk, answer, run_min in zip(desks, answers, (NEVER, 3), strict=True):
+        for desk, answer, run_min in zip(desks, answers, (NEVER, 2), strict=True):
             monkeypatch.setattr(decoding, "RUN_MIN", run_min)
             desk.deliver(client, numbers[client], *requests, scope=scope)
             desk.flush()
             n_runs += sum(
-                isinstance(entry, (Operations, Interleaved))
+                isinstance(entry, Operations)
                 for work in desk.work
                 for step in work.steps
                 if isinstance(step, list)

@@ -20,7 +20,7 @@ from typing import TypeVar
 
 from crescando.engine.base import CapabilityError, Engine, Image, Piece, Results
 from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, Interleaved, Operations, Part
+from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind
 from crescando.errors import InvariantError
 from crescando.protocol.migration import CopyId
@@ -337,7 +337,7 @@ class Areas:
 
     def note(self, entries: Sequence[Entry], n_bytes: int) -> None:
         """Note what the main engine has executed in one go."""
-        if not any(area.engine is not None for area in self._areas.values()):
+        if not self._areas or all(area.engine is None for area in self._areas.values()):
             return
         writes = tuple(writes_of(entries))
         if writes:
@@ -493,28 +493,11 @@ def _replay(area: _Area, engine: Engine, operations_max: int) -> list[Results]:
 def writes_of(entries: Iterable[Entry]) -> Iterable[Entry]:
     """Give what changes anything of what was executed, in the same order."""
     for entry in entries:
-        if isinstance(entry, LoadStep):
+        if isinstance(entry, Interleaved):
+            yield from writes_of(entry.split())
+        elif isinstance(entry, LoadStep) or entry.shape.kind is not _READ:
             yield entry
-            continue
-        if not isinstance(entry, Interleaved):
-            if entry.shape.kind is not _READ:
-                yield entry
-            continue
-        written = [place for place, part in enumerate(entry.parts) if not _is_read(part)]
-        if len(written) == len(entry.parts):
-            yield entry
-        elif written:
-            # Where reads were, places are left out; those of the others ascend as before.
-            parts = tuple(entry.parts[place] for place in written)
-            yield Interleaved(parts, tuple(entry.places[place] for place in written))
-
-
-def _is_read(part: Part) -> bool:
-    shape = part.shape if isinstance(part, Operations) else part[0].shape
-    return shape.kind is _READ
 
 
 def _count(entry: Entry) -> int:
-    if isinstance(entry, Interleaved):
-        return sum(map(len, entry.parts))
     return len(entry) if isinstance(entry, Operations) else 1

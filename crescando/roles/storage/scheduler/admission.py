@@ -6,7 +6,7 @@ Between two writes, each client therefore has a fair share: clients take turns, 
 at a time, and the shapes of one client take turns too, so that neither one client's million
 reads nor its one slow shape holds up anybody else. Clients that wait for few quick reads have a
 cycle without the others, but never two in turn: a brief one. Reads that were delivered between two
-writes of their own client can gain nothing by that: they wait among these (`Mixture`).
+writes of their own client can gain nothing by that: they wait among these.
 """
 
 from __future__ import annotations
@@ -18,19 +18,16 @@ from operator import attrgetter
 from typing import Generic, TypeVar, cast
 
 import msgspec
-import numpy as np
 
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
-from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, Bunch, Mixture
-from crescando.roles.storage.scheduler.budget import Costs, Load
+from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, Bunch
+from crescando.roles.storage.scheduler.budget import STRETCH_MAX, Costs, Load, Scan
 from crescando.types import ProcessId
 
 C = TypeVar("C")
 """What changes tables or the layout, and means nothing here."""
-
-D = TypeVar("D", Bunch, Mixture)
 
 QUANTUM = 64
 """Reads of one client and shape that enter before it is another's turn."""
@@ -83,7 +80,7 @@ class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
         return cast("tuple[Operation, ...]", self.work) if isinstance(self.work, tuple) else ()
 
 
-Waiting = Bunch | Mixture | Whole[C]
+Waiting = Bunch | Whole[C]
 
 
 @dataclass(slots=True, eq=False)
@@ -187,6 +184,8 @@ class Admission(Generic[C]):
         self._operations_max = operations_max
         self._target_s = target_s
         self._runs: deque[_Run[C]] = deque()
+        self._fresh: list[Bunch] = []
+        """Arrivals behind `_runs`. They are sorted into turns only if they have to compete."""
         self._arrivals = 0
         self._was_brief = False
         self._since_few = SHORT_FOR
@@ -198,7 +197,7 @@ class Admission(Generic[C]):
     def put(self, work: Operation | Sequence[Operation] | C, position: int, n_bytes: int) -> None:
         """Let an operation, a transaction or a change of tables or of the layout wait behind all others."""
         if isinstance(work, Operation):
-            self.put_all([Bunch(work.shape, (work,), n_bytes)])
+            self.put_bunch(Bunch((work,), n_bytes, work.shape.kind is _READ))
             return
         whole: Whole[C] = Whole(cast("C", work), position, n_bytes)
         if isinstance(work, (list, tuple)):
@@ -206,6 +205,7 @@ class Admission(Generic[C]):
             weight = max(1.0, n_bytes / WEIGHT_BYTES)
             whole.expected_s = weight * self.costs.of(work[0].shape).each_s
         self._come(whole)
+        self._sort_in()
         self._put_in_order(whole)
 
     def put_step(self, step: LoadStep, shape: Shape, n_bytes: int) -> None:
@@ -214,47 +214,20 @@ class Admission(Generic[C]):
         weight = max(1.0, n_bytes / WEIGHT_BYTES)
         whole: Whole[C] = Whole(step, step.position, n_bytes, weight * each_s, shape)
         self._come(whole)
+        self._sort_in()
         self._put_in_order(whole)
 
-    def put_all(self, bunches: Sequence[Bunch]) -> None:
-        """Let operations that one client was delivered together wait behind all others.
+    def put_bunch(self, bunch: Bunch) -> None:
+        """Queue a non-empty bunch behind everything else."""
+        bunch.each_s = self.costs.each_s(bunch)
+        self._come(bunch)
+        self._fresh.append(bunch)
 
-        Parameters
-        ----------
-        bunches : sequence of Bunch
-            None is empty, and no place is in two of them.
-        """
-        for bunch in bunches:
-            bunch.each_s = bunch.weight * self.costs.of(bunch.shape).each_s
-            self._come(bunch)
-        writes = [bunch for bunch in bunches if not bunch.is_read]
-        if len(writes) == len(bunches) == 1:
-            self._put_in_order(bunches[0])
-        elif writes:
-            self._put_mixed(bunches, writes)
-        else:
-            for bunch in bunches:
-                self._put_reads(bunch)
-
-    def _put_mixed(self, bunches: Sequence[Bunch], writes: Sequence[Bunch]) -> None:
-        """Let reads wait that come before all writes, then what comes between these, then the rest."""
-        first = min(int(bunch.places[0]) for bunch in writes)
-        last = max(int(bunch.places[-1]) for bunch in writes)
-        among, behind = [], []
-        for bunch in bunches:
-            if not bunch.is_read:
-                among.append(bunch)
-                continue
-            start, stop = np.searchsorted(bunch.places, (first, last)).tolist()
-            if start:
-                self._put_reads(bunch.cut(0, start))
-            if start < stop:
-                among.append(bunch.cut(start, stop))
-            if stop < len(bunch):
-                behind.append(bunch.cut(stop, len(bunch)))
-        self._put_in_order(Mixture(among) if len(among) > 1 else among[0])
-        for bunch in behind:
-            self._put_reads(bunch)
+    def _sort_in(self) -> None:
+        for bunch in self._fresh:
+            for part in bunch.divide():
+                (self._put_reads if part.is_read else self._put_in_order)(part)
+        self._fresh.clear()
 
     def _put_in_order(self, what: Waiting[C]) -> None:
         if not self._runs:
@@ -279,10 +252,17 @@ class Admission(Generic[C]):
 
     def take(self) -> Admitted[C]:
         """Give what shares the next cycle, in order."""
-        share = 1.0 if self._since_few >= SHORT_FOR else SHORT_SHARE
-        load = Load(self.costs, self._operations_max, share * self._target_s)
+        share, stretch_max = (1.0, STRETCH_MAX) if self._since_few >= SHORT_FOR else (SHORT_SHARE, 1)
+        load = Load(self.costs, self._operations_max, share * self._target_s, stretch_max)
         admitted: Admitted[C] = Admitted(load)
         self._since_few += 1
+        fresh = self._fresh
+        is_contended = self._runs or (self.n > FEW and len({each.sender for each in fresh}) > 1)
+        if not is_contended and load.admit_all(fresh, self.n):
+            admitted.take(fresh)
+            self._fresh, self.n, self.n_bytes, self.backlog_s, self._was_brief = [], 0, 0, 0.0, False
+            return admitted
+        self._sort_in()
         few = self._few(self._runs[0].turns) if self._runs else []
         # Never twice in turn, or many who want little would keep out who wants much.
         self._was_brief = load.is_brief = bool(few) and not self._was_brief
@@ -314,33 +294,34 @@ class Admission(Generic[C]):
             return []
         self._since_few = 0
         chosen: list[_Queue] = []
-        scanned: set[int] = set()
+        scanned: set[Scan] = set()
         expected_s, most_s = 0.0, BRIEF_SHARE * self._target_s
         for queue in few[:BRIEF_CLIENTS]:
-            more_s = self._expected_s(queue, scanned, most_s - expected_s)
+            with_own = set(scanned)
+            more_s = self._expected_s(queue, with_own, most_s - expected_s)
             if expected_s + more_s <= most_s:
                 chosen.append(queue)
                 expected_s += more_s
-                scanned.update(queue.by_shape)
+                scanned = with_own
         others_s = 0.0
         for queue in turns:
             if queue.were_many:
                 others_s += self._expected_s(queue, scanned, expected_s - others_s)
                 if others_s > expected_s:
                     return chosen
-                scanned.update(queue.by_shape)
         # Nobody waits noticeably longer if all share a cycle.
         return []
 
-    def _expected_s(self, queue: _Queue, scanned: Collection[int], enough_s: float) -> float:
+    def _expected_s(self, queue: _Queue, scanned: set[Scan], enough_s: float) -> float:
         """Give how long a client's reads are expected to take, or something above what is enough.
 
-        Scans that there are anyway are left out.
+        Scans in `scanned` are free; the others are added to it.
         """
         expected_s = 0.0
-        for key, waiting in queue.by_shape.items():
+        for waiting in queue.by_shape.values():
             cost = self.costs.of(waiting[0].shape)
-            expected_s += 0.0 if key in scanned else cost.scan_s
+            expected_s += 0.0 if cost.scan in scanned else cost.scan_s
+            scanned.add(cost.scan)
             for bunch in waiting:
                 expected_s += cost.each_s * bunch.weight * len(bunch)
                 if expected_s > enough_s:
@@ -350,6 +331,7 @@ class Admission(Generic[C]):
     def drop(self, client: ProcessId, numbers: Collection[int]) -> set[int]:
         """Forget waiting reads of a client, by their numbers; gives those."""
         dropped: set[int] = set()
+        self._sort_in()
         for run in self._runs:
             queue = run.queues.get(client)
             if queue is not None:
@@ -357,9 +339,9 @@ class Admission(Generic[C]):
                 if not queue.by_shape:
                     del run.queues[client]
                     run.turns.remove(queue)
-            for place, mixture in enumerate(run.ordered):
-                if isinstance(mixture, Mixture) and mixture.sender == client:
-                    run.ordered[place] = self._without(mixture, numbers, dropped)
+            for place, bunch in enumerate(run.ordered):
+                if isinstance(bunch, Bunch) and bunch.sender == client:
+                    run.ordered[place] = self._without(bunch, numbers, dropped)
         while self._runs and not (self._runs[0].turns or self._runs[0].ordered):
             self._runs.popleft()
         return dropped
@@ -375,7 +357,7 @@ class Admission(Generic[C]):
         if queue.n < n_before:
             queue.were_many = queue.n > FEW
 
-    def _without(self, what: D, numbers: Collection[int], dropped: set[int]) -> D:
+    def _without(self, what: Bunch, numbers: Collection[int], dropped: set[int]) -> Bunch:
         """Leave reads out of what waits."""
         left, gone = what.without_reads(numbers)
         if gone:
@@ -414,33 +396,12 @@ def _take_ordered(run: _Run[C], load: Load) -> list[Waiting[C]]:
 def _enter(what: Waiting[C], load: Load) -> tuple[Waiting[C] | None, Waiting[C] | None]:
     """Give what has room, and what has not."""
     if isinstance(what, Bunch):
-        what.n_entering = min(load.room(what.shape, what.weight), len(what))
-        if not what.n_entering:
-            return None, what
-        load.add(what.shape, what.n_entering * what.weight, what.n_entering)
-        return what.enter()
-    if isinstance(what, Mixture):
-        n = load.room_in_order(what)
-        if not n:
-            return None, what
-        front, rest = what.split(n)
-        for bunch in front.bunches:
-            load.add(bunch.shape, len(bunch) * bunch.weight, len(bunch))
-        return front, rest
-    operations = what.entries
-    weight = max(1.0, what.n_bytes / WEIGHT_BYTES)
-    if what.shape is not None:
-        if not load.room(what.shape, weight):
-            return None, what
-        load.add(what.shape, weight)
-        return what, None
-    if not operations:
+        return what.enter() if load.admit_some(what, len(what)) else (None, what)
+    shapes = [each.shape for each in what.entries] if what.shape is None else [what.shape]
+    if not shapes:
         load.begin_batch()
-        return what, None
-    if not load.room(operations[0].shape, weight):
+    elif not load.admit_whole(shapes, max(1.0, what.n_bytes / WEIGHT_BYTES)):
         return None, what
-    for operation in operations:
-        load.add(operation.shape, weight / len(operations))
     return what, None
 
 
@@ -482,35 +443,28 @@ def _take_reads(run: _Run[C], load: Load, queues: Sequence[_Queue]) -> list[Bunc
 
 def _take_turn(queue: _Queue, load: Load, entering: list[Bunch]) -> bool:
     """Take a few reads of one client and shape, of one that is scanned for anyway if it has any."""
-    shapes = sorted(queue.by_shape, key=lambda shape: not load.has_scan(shape))
-    for key in shapes:
-        waiting = queue.by_shape[key]
-        first = waiting[0]
-        room = min(load.room(first.shape, first.weight), QUANTUM)
-        if room <= 0:
-            continue
-        n, weight = _let_in(waiting, room, entering)
-        load.add(first.shape, weight, n)
-        queue.n -= n
-        # Its other shapes come first in its next turn.
-        del queue.by_shape[key]
-        if waiting:
-            queue.by_shape[key] = waiting
-        return True
+    for is_scanned in (True, False):
+        for key, waiting in queue.by_shape.items():
+            if load.has_scan(waiting[0].shape) is is_scanned and (n := _let_in(waiting, load, entering)):
+                queue.n -= n
+                # Its other shapes come first in its next turn.
+                del queue.by_shape[key]
+                if waiting:
+                    queue.by_shape[key] = waiting
+                return True
     return False
 
 
-def _let_in(waiting: deque[Bunch], room: int, entering: list[Bunch]) -> tuple[int, float]:
-    """Let the first reads of a shape enter; gives how many, and their weight."""
-    n, weight = 0, 0.0
-    while waiting and n < room:
+def _let_in(waiting: deque[Bunch], load: Load, entering: list[Bunch]) -> int:
+    """Admit up to `QUANTUM` reads of a shape; returns their number."""
+    n = 0
+    while waiting and n < QUANTUM:
         bunch = waiting[0]
-        some = min(room - n, len(bunch) - bunch.n_entering)
-        if not bunch.n_entering:
+        some = load.admit_some(bunch, QUANTUM - n)
+        if some and some == bunch.n_entering:
             entering.append(bunch)
-        bunch.n_entering += some
         n += some
-        weight += some * bunch.weight
-        if bunch.n_entering == len(bunch):
-            waiting.popleft()
-    return n, weight
+        if bunch.n_entering < len(bunch):
+            break
+        waiting.popleft()
+    return n

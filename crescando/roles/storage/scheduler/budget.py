@@ -1,36 +1,25 @@
-"""How long operations take, learned from the cycles they shared.
+"""The cost model and the budget of a cycle.
 
-Rules of the file: a shape costs one scan, and each of its operations something more. Times are
-of a processor at work: a cycle that waited for a core, or for the interpreter, would else look
-dear, so that fewer shared the next one, which needs more cycles and makes all wait longer. Only
-the time of whole cycles is known, so what a cycle took beyond what was expected, or below it,
-is put down to everything in it, in proportion; a shape that comes in other company is soon
-known by itself. What is a scan's and what an operation's is seen where more or fewer operations
-share a cycle than before. How many of a shape may do so is tried out: a thousand reads that
-find everything would else be one cycle of a minute, and its answers all there is of memory.
-Nor may an estimate prove itself right: a host that stands still for a second makes operations
-look slow, so that few share a cycle, and few can never show that more would have cost nothing.
-While operations are left waiting, twice as many are tried every now and then (`Trials`).
-An estimate decides when something is executed and never what comes of it.
+A cycle costs its scans plus a time per operation. All shapes that only compare columns with constants share
+one scan per table; any other shape has its own. Only whole cycles are timed, so an error is attributed
+proportionally, and cycles of different sizes separate the scan from the operations. Times are CPU times:
+counting the wait for a core would shrink cycles and make everything slower still.
 
-What one cycle takes on, and how much more it may.
-
-Rules of the file: a cycle is bounded in operations and in the time that it is expected to
-take. Whatever comes first in it enters in any case, and so do as many as are tried (`Trials`).
+Batches of reads grow by doubling, which bounds the time and memory of unselective ones. Small cycles cannot
+refute an overestimate, so larger ones are tried periodically (`Trials`). The first operation is always
+admitted. Estimates affect when an operation runs, never its result.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Sequence
 from dataclasses import dataclass
-from itertools import pairwise
+from weakref import WeakValueDictionary
 
-import numpy as np
-from numpy.typing import NDArray
-
-from crescando.engine.statement.shape import Kind, Shape
+from crescando.engine.statement.operations import Operations
+from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape
 from crescando.roles.limits import CYCLE_S
-from crescando.roles.storage.scheduler.batches import Mixture
+from crescando.roles.storage.scheduler.batches import Bunch
 
 SCAN_S, EACH_S = 1e-3, 5e-6
 """What a shape that nobody has seen is expected to cost: a guess for some hundred thousand rows."""
@@ -73,51 +62,108 @@ HELD_UP = 2.0
 
 SHAPES_MAX = 8_192
 
+UNTRIED_SHAPES = 16
+"""All new shapes of a cycle together get the allowance of this many."""
+
+OWN_SHARE_MIN = 0.25
+"""The least share of an error attributed to the shapes of a shared scan, so that a slow one stands out."""
+
+STRETCH_MAX = 8
+"""Each further shape in a scan extends an uncontended cycle by its target time, up to this factor:
+every cut repeats the set-up of all shapes."""
+
+_COMPARISONS = frozenset({"=", "<", "<=", ">", ">=", "in"})
+
+
+def _shares_scan(shape: Shape) -> bool:
+    if shape.group_by or shape.order:
+        return False
+    pending = [shape.where]
+    while pending:
+        term = pending.pop()
+        if not isinstance(term, Apply):
+            return False
+        if term.op == "and":
+            pending += term.args
+        elif term.op not in _COMPARISONS or set(map(type, term.args)) != {ColumnRef, Parameter}:
+            return False
+    return True
+
+
+class Scan:
+    """The estimated time of one pass over a table."""
+
+    def __init__(self, *, is_shared: bool) -> None:
+        self.seconds = SCAN_S
+        self._is_shared = is_shared
+        self._last: tuple[Weights, float] = {}, 0.0
+        """The last cycle that this scan dominated, and its time."""
+
+    def learn(self, weights: Weights, took_s: float, surprise: float, *, is_alone: bool) -> None:
+        """Adjust the scan and its shapes to the time that they took together."""
+        work_s = _work_s(weights)
+        expected_s = self.seconds + work_s
+        slope = self._slope(weights, work_s, took_s) if is_alone else None
+        if slope is None:
+            # With few operations the scan was misjudged; with many, the operations.
+            own = max(work_s / expected_s, OWN_SHARE_MIN * self._is_shared)
+            scan_s, slope, learned = self.seconds * surprise ** (1.0 - own), surprise**own, LEARNED
+        else:
+            scan_s, learned = took_s - slope * work_s, TOLD_APART_LEARNED
+        factor = slope**learned
+        for cost, weight in weights.items():
+            if weight > cost.tried:
+                own_s = took_s * (self.seconds + cost.each_s * weight) / expected_s
+                cost.tried, cost.weight_max = weight, max(UNTRIED, weight * max(TRIED_TIMES, CYCLE_S / own_s))
+            cost.each_s = min(max(cost.each_s * factor, EACH_S_MIN), COST_S_MAX)
+        self.seconds = min(self.seconds ** (1.0 - learned) * max(scan_s, SCAN_S_MIN) ** learned, COST_S_MAX)
+
+    def _slope(self, weights: Weights, work_s: float, took_s: float) -> float | None:
+        """Return the true over the estimated time of operations, if this cycle and the last reveal it."""
+        (before, before_s), self._last = self._last, (weights, took_s)
+        if not before or max(took_s, before_s) <= LONG * CYCLE_S:
+            return None
+        (low, low_s), (high, high_s) = sorted(((work_s, took_s), (_work_s(before), before_s)))
+        weight = sum(weights.values())
+        if high < TOLD_APART * low or max(weight, sum(before.values())) < TOLD_APART_MIN:
+            return None
+        if self._is_shared and low_s > HELD_UP * high_s:
+            return None  # The smaller cycle had a slower shape.
+        return min(max((high_s - low_s) / (high - low), EACH_S_MIN * weight / work_s), took_s / work_s)
+
 
 @dataclass(slots=True, eq=False)
 class Cost:
-    """What one shape costs."""
+    """The estimates for one shape."""
 
     shape: Shape
-    """Kept, so that no other takes its identity."""
-    scan_s: float = SCAN_S
+    """Kept, so that its id is not reused."""
+    scan: Scan
+    is_read: bool
+    weight_max: float
+    """The weight of reads allowed in a cycle: twice `tried`, or what is known to fit the target time."""
+    tried: float = 0.0
     each_s: float = EACH_S
-    _most: tuple[float, float] = (0.0, 0.0)
-    _last: tuple[float, float] = (0.0, 0.0)
-    """Weights that shared a cycle, and what of its time was theirs: the largest, and the last alone."""
 
     @property
-    def weight_max(self) -> float:
-        """How much may share a cycle: twice what did, or what is known to take no longer than a cycle."""
-        weight, took_s = self._most
-        return max(UNTRIED, weight * max(TRIED_TIMES, CYCLE_S / took_s)) if weight else UNTRIED
+    def scan_s(self) -> float:
+        """The time of its scan."""
+        return self.scan.seconds
 
-    def learn(self, weight: float, took_s: float, surprise: float, *, is_alone: bool) -> None:
-        """Learn that operations of some weight took so long, the scan included; others hardly anything."""
-        if weight > self._most[0]:
-            self._most = weight, took_s
-        before, before_s = self._last
-        low, high = sorted((weight, before))
-        is_long = max(took_s, before_s) > LONG * CYCLE_S
-        if is_alone:
-            self._last = weight, took_s
-        if is_alone and is_long and before and high >= max(TOLD_APART * low, TOLD_APART_MIN):
-            slope_s = min(max((took_s - before_s) / (weight - before), EACH_S_MIN), took_s / weight)
-            self._move(took_s - slope_s * weight, slope_s, TOLD_APART_LEARNED)
-        else:
-            self._move_by(surprise, weight)
+    @scan_s.setter
+    def scan_s(self, seconds: float) -> None:
+        self.scan.seconds = seconds
 
-    def _move_by(self, surprise: float, weight: float) -> None:
-        # Of few operations it is the scan that was misjudged, of many they themselves.
-        share = self.scan_s / (self.scan_s + self.each_s * weight)
-        self._move(self.scan_s * surprise**share, self.each_s * surprise ** (1.0 - share), LEARNED)
 
-    def _move(self, scan_s: float, each_s: float, learned: float) -> None:
-        """Come nearer to what one cycle says."""
-        scan_s = self.scan_s ** (1.0 - learned) * max(scan_s, SCAN_S_MIN) ** learned
-        each_s = self.each_s ** (1.0 - learned) * max(each_s, EACH_S_MIN) ** learned
-        self.scan_s = min(max(scan_s, SCAN_S_MIN), COST_S_MAX)
-        self.each_s = min(max(each_s, EACH_S_MIN), COST_S_MAX)
+Weights = dict[Cost, float]
+"""The total weight of some operations, by shape."""
+
+
+def _work_s(weights: Weights) -> float:
+    work_s = 0.0
+    for cost, weight in weights.items():
+        work_s += cost.each_s * weight
+    return work_s
 
 
 class Mean:
@@ -181,6 +227,7 @@ class Costs:
     def __init__(self) -> None:
         self.trials = Trials()
         self._of: dict[int, Cost] = {}
+        self._shared: WeakValueDictionary[int, Scan] = WeakValueDictionary()
 
     def of(self, shape: Shape) -> Cost:
         """Give what a shape is expected to cost."""
@@ -188,26 +235,45 @@ class Costs:
         if found is None:
             if len(self._of) >= SHAPES_MAX:
                 del self._of[next(iter(self._of))]
-            found = self._of[id(shape)] = Cost(shape)
+            is_shared = _shares_scan(shape)
+            scan = Scan(is_shared=is_shared)
+            if is_shared:
+                scan = self._shared.setdefault(shape.table, scan)
+            found = self._of[id(shape)] = Cost(shape, scan, shape.kind is Kind.READ, UNTRIED)
         return found
 
-    def learn(self, weights: Mapping[int, float], took_s: float) -> None:
-        """Learn what a cycle took.
+    def weigh(self, bunch: Bunch, start: int, stop: int, weights: Weights) -> Weights:
+        """Add operations ``start:stop`` of a bunch to `weights`, and return these."""
+        work, weight, known = bunch.work, bunch.weight, self._of
+        if isinstance(work, Operations):
+            cost = self.of(work.shape)
+            weights[cost] = weights.get(cost, 0.0) + weight * (stop - start)
+            return weights
+        for each in work[start:stop]:
+            cost = known.get(id(each.shape)) or self.of(each.shape)
+            weights[cost] = weights.get(cost, 0.0) + weight
+        return weights
 
-        Parameters
-        ----------
-        weights : mapping
-            The weight of each shape's operations together, by the shape's identity.
-        took_s : float
-        """
-        present = [(self._of[key], weight) for key, weight in weights.items() if key in self._of]
-        expected_s = sum(cost.scan_s + cost.each_s * weight for cost, weight in present)
-        if not present or took_s <= 0.0:
+    def each_s(self, bunch: Bunch) -> float:
+        """Return the mean estimated time of a bunch's operations, excluding scans."""
+        n = len(bunch.work)
+        return _work_s(self.weigh(bunch, 0, n, {})) / n
+
+    def learn(self, weights: Weights, took_s: float) -> None:
+        """Learn from the time of a cycle."""
+        if not weights or took_s <= 0.0:
             return
+        by_scan: dict[Scan, Weights] = {}
+        expected_s = _work_s(weights)
+        for cost, weight in weights.items():
+            if cost.scan not in by_scan:
+                by_scan[cost.scan] = {}
+                expected_s += cost.scan.seconds
+            by_scan[cost.scan][cost] = weight
         surprise = min(max(took_s / expected_s, 1 / SURPRISE_MAX), SURPRISE_MAX)
-        for cost, weight in present:
-            share = (cost.scan_s + cost.each_s * weight) / expected_s
-            cost.learn(weight, took_s * share, surprise, is_alone=share >= ALONE)
+        for scan, own in by_scan.items():
+            share = (scan.seconds + _work_s(own)) / expected_s
+            scan.learn(own, took_s * share, surprise, is_alone=share >= ALONE)
 
 
 WORTH_SCANS = 2.0
@@ -222,6 +288,8 @@ class Load:
     costs : Costs
     operations_max : int
     target_s : float
+    stretch_max : int
+        See `STRETCH_MAX`.
 
     Attributes
     ----------
@@ -231,11 +299,10 @@ class Load:
         Whether something was left waiting for want of room.
     is_brief : bool
         Whether it is for those who wait for few reads, while the others wait.
-    weights : dict of int to float
-        By shape: the weight of its operations together.
+    weights : Weights
     """
 
-    def __init__(self, costs: Costs, operations_max: int, target_s: float) -> None:
+    def __init__(self, costs: Costs, operations_max: int, target_s: float, stretch_max: int) -> None:
         self._costs = costs
         self._operations_max = operations_max
         self._target_s = target_s
@@ -243,44 +310,90 @@ class Load:
         self._largest_s = 0.0
         self._each_s = 0.0
         self._has_writes = False
-        self._scanned: set[int] = set()
+        self._stretch_max = stretch_max
+        self._untried = UNTRIED_SHAPES * UNTRIED
+        self._n_sharing = 1
+        self._scanned: set[Scan] = set()
         self.n = 0
         self.is_full = False
         self.is_brief = False
-        self.weights: dict[int, float] = {}
+        self.weights: Weights = {}
 
     @property
     def expected_s(self) -> float:
         """How long it is expected to take."""
         return self._scans_s + self._each_s
 
-    def room(self, shape: Shape, weight: float) -> int:
-        """Give how many operations of a shape may enter, each of some weight.
+    def admit(self, weights: Weights, n: int, *, is_atomic: bool) -> bool:
+        """Take on `n` operations if all fit; an empty cycle accepts anything that cannot be cut.
 
-        Operations may take what the scans leave of the target's time, or as long as
-        the scans that they share, or twice as long as the largest of them, whatever
-        is most: a cycle on a large table is worth its scans. Reads alone lose nothing
-        if some of their shapes are scanned for in the next cycle; behind writes the
-        order would make them wait for ever more cycles.
+        Operations may use the rest of the target time, or the time of all scans, or twice the largest,
+        whichever is most. Reads alone lose nothing if a further scan waits for the next cycle; among
+        writes, the log order would spread them over ever more cycles.
         """
-        cost = self._costs.of(shape)
-        scans_s, largest_s = self._scans_s, self._largest_s
-        if id(shape) not in self._scanned:
-            scans_s += cost.scan_s
-            largest_s = max(largest_s, cost.scan_s)
-            is_alone = shape.kind is Kind.READ and not self._has_writes
-            if is_alone and self.n and scans_s + self._each_s > self._target_s:
-                return 0
-        room = min(
-            self._operations_max - self.n, int(self._left_s(scans_s, largest_s) / (cost.each_s * weight))
-        )
-        room = max(room, self._n_tried)
-        return max(min(room, self._untried(cost, weight)), int(self.n == 0))
+        scans_s, largest_s, each_s = self._scans_s, self._largest_s, self._each_s
+        has_writes, untried, n_sharing = self._has_writes, self._untried, self._n_sharing
+        taken, scanned, scans = self.weights, self._scanned, set()
+        fits = self.n + n <= self._operations_max
+        for cost, weight in weights.items():
+            each_s += cost.each_s * weight
+            scan, before = cost.scan, taken.get(cost, 0.0)
+            if scan not in scanned and scan not in scans:
+                scans.add(scan)
+                scans_s += scan.seconds
+                largest_s = max(largest_s, scan.seconds)
+            elif not before:
+                n_sharing += 1
+            if not cost.is_read:
+                has_writes = True
+                continue
+            if not cost.tried:
+                fits = fits and (untried > 0 if is_atomic else untried >= weight)
+                untried -= weight
+            if before + weight > cost.weight_max and (before or not is_atomic):
+                fits = False
+        target_s = self._target_s * min(n_sharing, self._stretch_max)
+        if scans and not has_writes and len(scanned) + len(scans) > 1 and scans_s + self._each_s > target_s:
+            fits = False
+        if each_s > max(target_s - scans_s, scans_s, WORTH_SCANS * largest_s):
+            fits = fits and self.n + n <= self._costs.trials.at_least
+        if not fits and (self.n or not is_atomic):
+            return False
+        self._scans_s, self._largest_s, self._each_s = scans_s, largest_s, each_s
+        self._has_writes, self._untried, self._n_sharing = has_writes, untried, n_sharing
+        scanned |= scans
+        for cost, weight in weights.items():
+            taken[cost] = taken.get(cost, 0.0) + weight
+        self.n += n
+        return True
 
-    @property
-    def _n_tried(self) -> int:
-        """How many more are tried, whatever they are expected to take."""
-        return min(self._costs.trials.at_least, self._operations_max) - self.n
+    def admit_all(self, bunches: Sequence[Bunch], n: int) -> bool:
+        """Take on the `n` operations of some bunches if all fit."""
+        weights: Weights = {}
+        for bunch in bunches:
+            self._costs.weigh(bunch, 0, len(bunch.work), weights)
+        return self.admit(weights, n, is_atomic=n == 1)
+
+    def admit_some(self, bunch: Bunch, n_max: int) -> int:
+        """Advance ``bunch.n_entering`` by up to `n_max` operations that fit; returns their number."""
+        start = at = bunch.n_entering
+        stop = min(start + n_max, len(bunch.work))
+        size = stop - start
+        while size:
+            if self.admit(self._costs.weigh(bunch, at, at + size, {}), size, is_atomic=size == 1):
+                at += size
+                size = min(size, stop - at)
+            else:
+                size //= 2
+        bunch.n_entering = at
+        return at - start
+
+    def admit_whole(self, shapes: Sequence[Shape], weight: float) -> bool:
+        """Take on a transaction or a step of a load if it fits."""
+        weights: Weights = {}
+        for cost in map(self._costs.of, shapes):
+            weights[cost] = weights.get(cost, 0.0) + weight / len(shapes)
+        return self.admit(weights, len(shapes), is_atomic=True)
 
     def learn(self, took_s: float) -> None:
         """Learn how long it took; nothing of a time that nobody has measured."""
@@ -291,69 +404,14 @@ class Load:
                 return
             self._costs.trials.learn(self.n, took_s, self.expected_s, is_full=self.is_full)
 
-    def _untried(self, cost: Cost, weight: float) -> int:
-        """Give how many more reads of a shape may enter, since never so many did before."""
-        if cost.shape.kind is not Kind.READ:
-            return self._operations_max
-        taken = self.weights.get(id(cost.shape), 0.0)
-        untried = int((cost.weight_max - taken) / weight)
-        return untried if taken else max(untried, 1)
-
-    def room_in_order(self, mixture: Mixture) -> int:
-        """Give how many operations of a mixture may enter, the first ones of it."""
-        costs = [self._costs.of(bunch.shape) for bunch in mixture.bunches]
-        weighted = zip(costs, mixture.bunches, strict=True)
-        codes = mixture.codes[: max(self._operations_max - self.n, 1)]
-        each_s = np.array([cost.each_s * bunch.weight for cost, bunch in weighted])[codes]
-        # Where a shape comes first, its scan is added to what the operations may take.
-        firsts = np.searchsorted(mixture.places, [bunch.places[0] for bunch in mixture.bunches])
-        scans: dict[int, float] = {}
-        for first, cost in sorted(zip(firsts.tolist(), costs, strict=True), key=lambda each: each[0]):
-            is_new = id(cost.shape) not in self._scanned
-            if first < len(codes):
-                scans[first] = cost.scan_s if is_new else 0.0
-        fitting = max(self._fitting(each_s, scans), self._n_tried)
-        for bunch, cost in zip(mixture.bunches, costs, strict=True):
-            untried = self._untried(cost, bunch.weight)
-            if untried < len(bunch.places):
-                fitting = min(fitting, int(np.searchsorted(mixture.places, bunch.places[untried])))
-        return max(min(fitting, self._operations_max - self.n), int(self.n == 0))
-
-    def _fitting(self, each_s: NDArray[np.float64], scans: dict[int, float]) -> int:
-        scans_s, largest_s, spent_s = self._scans_s, self._largest_s, 0.0
-        for start, stop in pairwise((*scans, len(each_s))):
-            scans_s += scans[start]
-            largest_s = max(largest_s, scans[start])
-            spent = np.cumsum(each_s[start:stop]) + spent_s
-            n = int(np.searchsorted(spent, self._left_s(scans_s, largest_s), side="right"))
-            if n < stop - start:
-                return start + n
-            spent_s = float(spent[-1])
-        return len(each_s)
-
-    def _left_s(self, scans_s: float, largest_s: float) -> float:
-        return max(self._target_s - scans_s, scans_s, WORTH_SCANS * largest_s) - self._each_s
-
-    def add(self, shape: Shape, weight: float, n: int = 1) -> None:
-        """Take on operations of a shape that weigh so much together."""
-        cost, key = self._costs.of(shape), id(shape)
-        if key not in self._scanned:
-            self._scanned.add(key)
-            self._scans_s += cost.scan_s
-            self._largest_s = max(self._largest_s, cost.scan_s)
-        self._each_s += cost.each_s * weight
-        self._has_writes = self._has_writes or shape.kind is not Kind.READ
-        self.weights[key] = self.weights.get(key, 0.0) + weight
-        self.n += n
-
     @property
     def n_scans(self) -> int:
-        """How many shapes are scanned for."""
+        """The number of scans."""
         return len(self._scanned)
 
-    def has_scan(self, shape: int) -> bool:
+    def has_scan(self, shape: Shape) -> bool:
         """Whether a shape's scan is taken on already."""
-        return shape in self._scanned
+        return self._costs.of(shape).scan in self._scanned
 
     def begin_batch(self) -> None:
         """A table changes: what follows is scanned for apart."""

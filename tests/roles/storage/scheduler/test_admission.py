@@ -10,8 +10,8 @@ import msgspec
 import numpy as np
 import pytest
 
-from crescando.engine.statement.operations import Operations, Part, singles
-from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.engine.statement.operations import Operations, singles
+from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Operation, Parameter, Shape
 from crescando.roles.storage.scheduler import budget as costs
 from crescando.roles.storage.scheduler.admission import (
     FEW,
@@ -24,6 +24,7 @@ from crescando.roles.storage.scheduler.admission import (
 from crescando.roles.storage.scheduler.backpressure import HOLD_S, Restraint
 from crescando.roles.storage.scheduler.batches import Bunch
 from crescando.roles.storage.scheduler.budget import EACH_S, SCAN_S, WORTH_SCANS, Costs
+from crescando.schema import DataType
 from crescando.types import FULL_RING, ProcessId
 from tests.scale import scaled
 
@@ -71,18 +72,13 @@ def taken_by(waiting: Admission[str]) -> Counter[ProcessId]:
     return Counter(each.sender for each in singles(waiting.take().entries))
 
 
-def bunches(operations: Sequence[Operation], size: int, *, run_min: int = 3) -> list[Bunch]:
-    """Give operations that were delivered together as a storage process does: runs, and single ones."""
-    found = []
-    for shape in {id(each.shape): each.shape for each in operations}.values():
-        places = np.array([place for place, each in enumerate(operations) if each.shape is shape])
-        own = tuple(operations[place] for place in places.tolist())
-        work: Part = own
-        if len(own) >= run_min:
-            at, scope = np.array([each.position for each in own]), np.zeros(len(own), np.int64)
-            work = Operations(at, at, own[0].sender, shape, scope, ((FULL_RING,),), ())
-        found.append(Bunch(shape, work, size, places))
-    return found
+def bunch(operations: Sequence[Operation], size: int) -> Bunch:
+    """Return a delivery as the decoder does: as columns if it is a run."""
+    work, first = operations, operations[0]
+    if len(operations) >= 3 and all(each.shape is first.shape for each in operations):
+        at = np.array([each.position for each in operations])
+        work = Operations(at, at, first.sender, first.shape, np.zeros_like(at), ((FULL_RING,),), ())
+    return Bunch(work, size, all(each.shape.kind is Kind.READ for each in operations))
 
 
 @pytest.mark.parametrize("seed", range(scaled(15, 60)))
@@ -110,7 +106,7 @@ def test_no_read_sees_another_write_than_in_the_order_and_everything_is_taken_on
             ]
             together = [operation(at + place, shape, client) for place, shape in enumerate(shapes)]
             writes += [each.position for each in together if each.shape is WRITE]
-            waiting.put_all(bunches(together, 1))
+            waiting.put_bunch(bunch(together, 1))
             at += len(together)
         if rng.random() < 0.3:
             admitted = waiting.take()
@@ -234,8 +230,8 @@ def test_cycles_are_short_for_a_while_after_one_of_few_reads() -> None:
     sizes = [len(positions(waiting)) for _ in range(SHORT_FOR + 2)]
 
     # What the scan leaves of the time is for operations.
-    assert long == int((0.02 - SCAN_S) / 1e-5)
-    assert set(sizes[:SHORT_FOR]) == {int((SHORT_SHARE * 0.02 - SCAN_S) / 1e-5)}
+    assert long == pytest.approx((0.02 - SCAN_S) / 1e-5, abs=1.5)
+    assert sizes[:SHORT_FOR] == pytest.approx([(SHORT_SHARE * 0.02 - SCAN_S) / 1e-5] * SHORT_FOR, abs=1.5)
     assert sizes[SHORT_FOR:] == [long] * 2
 
 
@@ -481,10 +477,8 @@ def test_costs_are_learned_from_cycles_of_changing_company() -> None:
     rng = random.Random(1)
     for _ in range(400):
         company = {shape: rng.choice((1, 10, 3_000)) for shape in truth if rng.random() < 0.5}
-        for shape in company:
-            costs.of(shape)
         took_s = sum(truth[shape][0] + truth[shape][1] * n for shape, n in company.items())
-        costs.learn({id(shape): float(n) for shape, n in company.items()}, took_s)
+        costs.learn({costs.of(shape): float(n) for shape, n in company.items()}, took_s)
 
     for shape, (scan_s, each_s) in truth.items():
         told_s = costs.of(shape).scan_s + 1_000 * costs.of(shape).each_s
@@ -523,7 +517,7 @@ def test_what_is_put_together_enters_as_if_put_one_by_one(seed: int) -> None:
         at += len(batch)
         for each in batch:
             apart.put(each, each.position, size)
-        together.put_all(bunches(batch, size))
+        together.put_bunch(bunch(batch, size))
         assert (apart.n, apart.n_bytes) == (together.n, together.n_bytes)
         assert together.backlog_s == pytest.approx(apart.backlog_s)
         if rng.random() < 0.4:
@@ -533,13 +527,13 @@ def test_what_is_put_together_enters_as_if_put_one_by_one(seed: int) -> None:
                 continue
             assert sorted(order_of(left)) == sorted(order_of(right))
             assert (left.upto, left.n_bytes) == (right.upto, right.n_bytes)
-            assert right.load.weights == pytest.approx(left.load.weights)
+            assert sorted(right.load.weights.values()) == pytest.approx(sorted(left.load.weights.values()))
 
 
 def test_reads_among_writes_are_dropped_too() -> None:
     waiting = admission()
     mixed = [operation(at, WRITE if at in (2, 7) else READS[at % 2]) for at in range(10)]
-    waiting.put_all(bunches(mixed, 100))
+    waiting.put_bunch(bunch(mixed, 100))
 
     assert waiting.drop(BOB, {0, 4}) == set()
     assert waiting.drop(ALICE, {0, 2, 4, 5, 8, 77}) == {0, 4, 5, 8}
@@ -549,8 +543,8 @@ def test_reads_among_writes_are_dropped_too() -> None:
 
 def test_a_mixture_is_cut_where_there_is_no_more_room() -> None:
     waiting = admission(operations_max=7)
-    waiting.put_all(
-        bunches([operation(at, WRITE if at % 3 == 0 else READS[at % 2]) for at in range(20)], 100)
+    waiting.put_bunch(
+        bunch([operation(at, WRITE if at % 3 == 0 else READS[at % 2]) for at in range(20)], 100)
     )
 
     assert [sorted(positions(waiting)) for _ in range(3)] == [
@@ -564,7 +558,7 @@ def test_a_mixture_is_cut_by_its_time() -> None:
     waiting = admission(target_s=0.02)
     slow = READS[1]
     waiting.costs.of(slow).each_s = 0.005
-    waiting.put_all(bunches([operation(at, WRITE if at % 2 == 0 else slow) for at in range(101)], 100))
+    waiting.put_bunch(bunch([operation(at, WRITE if at % 2 == 0 else slow) for at in range(101)], 100))
 
     admitted = waiting.take()
 
@@ -607,7 +601,7 @@ def run_cycle(
 def keep_busy(waiting: Admission[str], kinds: Sequence[Shape], at: int) -> int:
     """Let hundreds wait, as clients do that ask as fast as they are answered."""
     while len(waiting) < 300:
-        waiting.put_all(bunches([operation(at + n, kinds[n % len(kinds)]) for n in range(100)], 100))
+        waiting.put_bunch(bunch([operation(at + n, kinds[n % len(kinds)]) for n in range(100)], 100))
         at += 100
     return at
 
@@ -638,7 +632,7 @@ def test_estimates_are_found_out_though_somebody_always_waits_for_few() -> None:
         put(waiting, at, quick, BOB)
         at += 1
         admitted = waiting.take()
-        n_slow = int(admitted.load.weights.get(id(slow), 0.0))
+        n_slow = int(admitted.load.weights.get(waiting.costs.of(slow), 0.0))
         admitted.load.learn(0.0005 + (0.015 + 1e-4 * n_slow if n_slow else 0.0))
         if n_slow:
             sizes.append(n_slow)
@@ -710,3 +704,50 @@ def test_nothing_is_tried_when_nothing_is_left_waiting() -> None:
     for _ in range(1_000):
         trials.learn(10, 0.02, 0.02, is_full=False)
         assert not trials.is_one
+
+
+def comparing(column, kind=Kind.READ):
+    where = Apply("=", (ColumnRef(column, DataType.INT64), Parameter(0, DataType.INT64)), DataType.BOOL)
+    return Shape(kind, 1, 0, where)
+
+
+def drain(waiting, shapes, seconds):
+    """Execute one operation per entry of `shapes`; returns the size of each cycle."""
+    waiting.put_bunch(bunch([operation(at, shape) for at, shape in enumerate(shapes)], 100))
+    sizes = []
+    while len(waiting):
+        load = waiting.take().load
+        load.learn(seconds(load.n))
+        sizes.append(load.n)
+    return sizes
+
+
+@pytest.mark.parametrize("scan_s", [0.002, 0.03, 0.3])
+@pytest.mark.parametrize(("n_reads", "n_writes"), [(300, 0), (8, 4)])
+def test_untried_shapes_that_share_a_scan_soon_share_a_cycle(n_reads, n_writes, scan_s):
+    rng, waiting = random.Random(1), admission(target_s=costs.CYCLE_S)
+    shapes = [*map(comparing, range(n_reads)), *(comparing(n, Kind.DELETE) for n in range(n_writes))]
+
+    rounds = [drain(waiting, rng.choices(shapes, k=1024), lambda n: scan_s + 4e-5 * n) for _ in range(30)]
+
+    assert rounds[0][0] <= costs.UNTRIED_SHAPES * costs.UNTRIED
+    assert max(map(len, rounds[2:])) <= 2
+
+
+def test_a_slow_shape_is_distinguished_from_others_of_its_scan():
+    waiting, slow, quick = admission(target_s=costs.CYCLE_S), comparing(0), comparing(1)
+    for _ in range(40):
+        drain(waiting, [slow], lambda n: 0.001 + 0.05 * n)
+        drain(waiting, [quick] * 100, lambda n: 0.001 + 1e-5 * n)
+
+    assert drain(waiting, [quick] * 100, lambda n: 0.001 + 1e-5 * n) == [100]
+    assert max(drain(waiting, [slow] * 10, lambda n: 0.001 + 0.05 * n)) <= 2
+
+
+def test_shared_scans_do_not_extend_a_cycle_while_a_light_client_competes():
+    waiting, shapes = admission(target_s=0.01), [*map(comparing, range(20))]
+    waiting.put_bunch(bunch([operation(at, shapes[at % 20], BOB) for at in range(5_000)], 100))
+    put(waiting, 5_000, shapes[0])
+
+    assert taken_by(waiting) == {ALICE: 1}
+    assert waiting.take().load.expected_s <= SHORT_SHARE * 0.01 + EACH_S

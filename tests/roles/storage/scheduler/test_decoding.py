@@ -1,4 +1,4 @@
-"""Payloads decoded together: as one by one, or not at all."""
+"""Deliveries decode to the same operations as columns and individually; a malformed message fails alone."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ import pytest
 
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import from_column
-from crescando.engine.statement.operations import Interleaved, Operations
+from crescando.engine.statement.operations import Operations, singles
 from crescando.engine.statement.shape import (
     Apply,
     Call,
@@ -19,14 +19,18 @@ from crescando.engine.statement.shape import (
     Kind,
     Parameter,
     Projection,
+    Row,
     Shape,
     decode_call,
     decode_parameters,
     encode_call,
     encode_parameters,
+    encode_shapes,
 )
-from crescando.roles.storage.scheduler.batches import Bunch
-from crescando.roles.storage.scheduler.decoding import RUN_MIN, KnownShape, Shapes, decode_together
+from crescando.roles.limits import StorageLimits
+from crescando.roles.storage.deliveries import Arrivals
+from crescando.roles.storage.outcome_cache import Ledger
+from crescando.roles.storage.scheduler.decoding import RUN_MIN, Shapes
 from crescando.routing.batch import Delivery, offsets_of
 from crescando.schema import DataType
 from crescando.types import FULL_RING, MessageKind, ProcessId
@@ -37,7 +41,6 @@ READ = Shape(Kind.READ, 3, 1, projections=SHOWN)
 READ_OF_ANOTHER_TABLE = Shape(Kind.READ, 4, 1, projections=SHOWN)
 DELETE = Shape(Kind.DELETE, 3, 1)
 INSERT = Shape(Kind.INSERT, 3, 1, columns=(0,))
-NOTHING = Bunch(READ, (), 0)
 BY_KEY = Apply("=", (ColumnRef(0, DataType.INT64), Parameter(0, DataType.INT64)), DataType.BOOL)
 SHAPES = [
     READ,
@@ -46,14 +49,13 @@ SHAPES = [
     Shape(Kind.READ, 3, 1, where=BY_KEY, projections=SHOWN),
     Shape(Kind.DELETE, 3, 1, where=BY_KEY),
 ]
-KNOWN = [Shapes(9, 1 << 20).of(shape.encode()) for shape in SHAPES]
 
 
-def delivery(payloads: Sequence[bytes], shapes: Sequence[Shape]) -> Delivery:
-    """Give payloads as a delivery whose headers tell the truth about these shapes."""
+def decode(payloads, shapes, shared=SHAPES):
+    """Deliver payloads with the headers of `shapes`; returns the queued entries and the failed positions."""
     n = len(payloads)
     kinds = [MessageKind.READ if shape.kind is Kind.READ else MessageKind.WRITE for shape in shapes]
-    return Delivery(
+    part = Delivery(
         sender=ProcessId("client", "c", 1),
         number=np.arange(1, n + 1),
         position=np.arange(n),
@@ -63,12 +65,20 @@ def delivery(payloads: Sequence[bytes], shapes: Sequence[Shape]) -> Delivery:
         scopes=((FULL_RING,),),
         payload_offsets=offsets_of(list(map(len, payloads))),
         payload=b"".join(payloads),
-        shared=b"",
+        shared=encode_shapes(tuple(shape.encode() for shape in shared)),
     )
-
-
-def shape_of(code: int) -> KnownShape | None:
-    return KNOWN[code] if 0 <= code < len(KNOWN) else None
+    entries, failed = [], []
+    arrivals = Arrivals(
+        StorageLimits(),
+        ledger=lambda _: Ledger(),
+        apply=None,
+        fail=lambda _, x: failed.append(x.position),
+        stage=None,
+    )
+    arrivals.waiting.put_bunch = lambda bunch: entries.extend(bunch.entries)
+    arrivals.take(part)
+    assert sorted([each.position for each in singles(entries)] + failed) == list(range(n))
+    return entries, failed
 
 
 def payload(code: int, *parameters: Any) -> bytes:
@@ -85,12 +95,8 @@ def alone(payloads: Sequence[bytes]) -> list[tuple[int, int, Shape, tuple[Any, .
     return found
 
 
-def together(bunches: list[Bunch] | None) -> list[tuple[int, int, Shape, tuple[Any, ...]]]:
-    """Give what was decoded together, in order."""
-    assert bunches is not None
-    parts, places = tuple(bunch.work for bunch in bunches), tuple(bunch.places for bunch in bunches)
-    found = Interleaved(parts, places).split()
-    return [(each.position, each.number, each.shape, each.parameters) for each in found]
+def together(entries):
+    return [(each.position, each.number, each.shape, each.parameters) for each in singles(entries)]
 
 
 def typed(rows: list[tuple[int, int, Shape, tuple[Any, ...]]]) -> list[list[type]]:
@@ -128,17 +134,13 @@ def test_a_run_is_what_each_of_its_operations_is_alone(layout: tuple[DataType, .
     shape, nulls = known(*layout), rng.choice((0.0, 0.3))
     rows = [
         tuple(None if rng.random() < nulls else rng.choice(VALUES[kind]) for kind in layout)
-        for _ in range(40)
+        for _ in range(RUN_MIN)
     ]
-    shapes = Shapes(9, 1 << 20)
-    payloads = [payload(0, *row) for row in rows]
 
-    whole = delivery(payloads, [shape] * 40)
-    (bunch,) = decode_together(whole, lambda _: shapes.of(shape.encode())) or [NOTHING]
+    (run,), _ = decode([payload(0, *row) for row in rows], [shape] * RUN_MIN, [shape])
 
-    assert isinstance(bunch.work, Operations)
-    assert list(map(repr, bunch.work.rows())) == list(map(repr, rows))
-    for column, kind in zip(bunch.work.parameters, layout, strict=True):
+    assert list(map(repr, run.rows())) == list(map(repr, rows))
+    for column, kind in zip(run.parameters, layout, strict=True):
         value = as_value(column.to_list(), kind)
         assert from_column(column).data.dtype.kind == value.data.dtype.kind
 
@@ -163,13 +165,13 @@ def test_what_is_decoded_together_is_what_each_is_alone(seed: int) -> None:
         "x" * 70_000,
         b"\x00\xff",
     ]
-    codes = [rng.choice((0, 2, 3, 4)) for _ in range(rng.randint(RUN_MIN, 60))]
+    codes = [rng.choice((0, 2, 3, 4)) for _ in range(rng.randint(1, 2 * RUN_MIN))]
     some: list[tuple[Any, ...]] = [(rng.randrange(9),) for _ in codes]
     if seed % 2:
         some = [tuple(rng.choices(values, k=rng.randint(0, 4))) for _ in codes]
     payloads = [payload(code, *row) for code, row in zip(codes, some, strict=True)]
 
-    found = together(decode_together(delivery(payloads, [SHAPES[code] for code in codes]), shape_of))
+    found = together(decode(payloads, [SHAPES[code] for code in codes])[0])
 
     assert found == alone(payloads)
     assert typed(found) == typed(alone(payloads))
@@ -192,64 +194,50 @@ def test_what_is_decoded_together_is_what_each_is_alone(seed: int) -> None:
 )
 def test_what_has_another_type_stands_alone_beside_the_others(kind: DataType, odd: Any) -> None:
     shape = known(kind)
-    (entry,) = [Shapes(9, 1 << 20).of(shape.encode())]
     rows = [(value,) for value in (VALUES[kind] * RUN_MIN)[:RUN_MIN]] + [(odd,)]
 
-    (bunch,) = decode_together(
-        delivery([payload(0, *row) for row in rows], [shape] * len(rows)), lambda _: entry
-    ) or [NOTHING]
+    entries, _ = decode([payload(0, *row) for row in rows], [shape] * len(rows), [shape])
 
-    assert isinstance(bunch.work, tuple)
-    assert [each.parameters for each in bunch.work] == rows
-    assert typed([(0, 0, shape, each.parameters) for each in bunch.work]) == [[type(row[0])] for row in rows]
+    assert repr([each.parameters for each in entries]) == repr(rows)
 
 
 def test_too_many_or_too_few_parameters_stand_alone() -> None:
-    for rows in ([(1,)] * 20 + [(1, 2)], [(1,)] * 20 + [()]):
-        (bunch,) = decode_together(
-            delivery([payload(3, *row) for row in rows], [SHAPES[3]] * 21), shape_of
-        ) or [NOTHING]
-        assert isinstance(bunch.work, tuple)
-        assert [each.parameters for each in bunch.work] == rows
+    for rows in ([(1,)] * RUN_MIN + [(1, 2)], [(1,)] * RUN_MIN + [()]):
+        entries, _ = decode([payload(3, *row) for row in rows], [SHAPES[3]] * len(rows))
+        assert [each.parameters for each in entries] == rows
 
 
-def test_few_messages_are_looked_at_alone() -> None:
-    assert decode_together(delivery([payload(0)] * (RUN_MIN - 1), [READ] * (RUN_MIN - 1)), shape_of) is None
-
-
-def test_shapes_of_few_messages_stand_alone_beside_runs() -> None:
-    codes = [3, 4] * 3 + [3] * 20
+def test_only_long_runs_become_columns() -> None:
+    codes = [3, 4] * 3 + [3] * RUN_MIN + [4] * RUN_MIN + [3] * (RUN_MIN - 1)
     payloads = [payload(code, place) for place, code in enumerate(codes)]
 
-    bunches = decode_together(delivery(payloads, [SHAPES[code] for code in codes]), shape_of) or []
+    entries, _ = decode(payloads, [SHAPES[code] for code in codes])
 
-    assert [type(bunch.work) for bunch in bunches] == [Operations, tuple]
-    assert together(bunches) == alone(payloads)
+    assert [place for place, each in enumerate(entries) if isinstance(each, Operations)] == [6, 7]
+    assert together(entries) == alone(payloads)
 
 
 def test_a_payload_does_not_take_its_end_from_the_next() -> None:
     whole, others = payload(3, 1), [payload(3, 2)] * RUN_MIN
     for cut in range(len(whole)):
         pieces = [whole[:cut], whole[cut:] + whole, *others]
-        assert decode_together(delivery(pieces, [SHAPES[3]] * len(pieces)), shape_of) is None, cut
+        assert decode(pieces, [SHAPES[3]] * len(pieces))[1] == [0, 1], cut
 
 
 @pytest.mark.parametrize("kind", [DataType.INT64, DataType.STRING])
 def test_parameters_do_not_take_their_end_from_the_next(kind: DataType) -> None:
     shape = known(kind, kind)
-    entry = Shapes(9, 1 << 20).of(shape.encode())
     row = (2**40, 300) if kind is DataType.INT64 else ("text", "x" * 40)
     ends, others = encode_parameters(READ, row), [payload(0, *row)] * RUN_MIN
     for cut in range(len(ends)):
         pieces = [encode_call(0, ends[:cut]), encode_call(0, ends[cut:] + ends), *others]
-        assert decode_together(delivery(pieces, [shape] * len(pieces)), lambda _: entry) is None, cut
+        assert decode(pieces, [shape] * len(pieces), [shape])[1] == [0, 1], cut
 
 
 def test_lengths_that_lie_take_no_memory() -> None:
     shape = known(DataType.STRING)
-    entry = Shapes(9, 1 << 20).of(shape.encode())
     liar = encode_call(0, b"\x91\xdb\x7f\xff\xff\xff")
-    assert decode_together(delivery([liar] * 500, [shape] * 500), lambda _: entry) is None
+    assert decode([liar] * 500, [shape] * 500, [shape])[0] == []
 
 
 @pytest.mark.parametrize(
@@ -260,34 +248,30 @@ def test_lengths_that_lie_take_no_memory() -> None:
         payload(0, 1) + b"\x00",
         payload(7, 1),
         payload(-1, 1),
-        payload(0, np.array([1, 2])),
-        payload(0, [np.array([1, 2])]),
-        payload(0, [[1]]),
         encode_call(0, b"\x01"),
         encode_call(0, b"\x91\xa2\xff\xfe"),
         encode_call(2**40, b"\x90"),
         encode_call(0, encode_parameters(READ, (1,)), (Call(2, encode_parameters(DELETE, ())),)),
     ],
 )
-def test_whatever_is_no_plain_operation_is_looked_at_alone(odd: bytes) -> None:
-    others = [payload(0, 1)] * RUN_MIN
+def test_a_malformed_message_fails_alone(odd: bytes) -> None:
+    others = [payload(3, 1)] * RUN_MIN
     for payloads in ([odd, *others], [*others, odd], [*others, odd, *others]):
-        assert decode_together(delivery(payloads, [READ] * len(payloads)), shape_of) is None
+        assert decode(payloads, [READ] * len(payloads))[1] == [payloads.index(odd)]
 
 
-def test_a_header_that_lies_is_looked_at_alone() -> None:
-    right, wrong = [payload(0, 1)] * RUN_MIN, payload(2, 1)
-    reads = [READ] * RUN_MIN
-    assert decode_together(delivery([*right, wrong], [*reads, DELETE]), shape_of) is not None
-    assert decode_together(delivery([*right, wrong], [*reads, READ]), shape_of) is None
-    assert decode_together(delivery([*right, right[0]], [*reads, DELETE]), shape_of) is None
-    assert decode_together(delivery(right, [*reads[1:], READ_OF_ANOTHER_TABLE]), shape_of) is None
+@pytest.mark.parametrize(
+    ("code", "header"), [(3, DELETE), (4, READ), (3, READ_OF_ANOTHER_TABLE), (4, Shape(Kind.DELETE, 4, 1))]
+)
+def test_a_message_with_a_wrong_header_fails_alone(code, header) -> None:
+    assert decode([payload(code, 1)] * (RUN_MIN + 1), [SHAPES[code]] * RUN_MIN + [header])[1] == [RUN_MIN]
 
 
-def test_rows_are_looked_at_alone() -> None:
-    payloads = [payload(0)] * RUN_MIN
-    entry = KnownShape(INSERT, None)
-    assert decode_together(delivery(payloads, [INSERT] * RUN_MIN), lambda _: entry) is None
+def test_one_row_inserts_are_decoded_without_columns() -> None:
+    row = Row((DataType.INT64,), (7,))
+    (one, two), _ = decode([payload(0, *row), payload(0, *Row.join([row, row]))], [INSERT] * 2, [INSERT])
+    assert one.parameters.values == (7,)
+    assert two.parameters[0].to_list() == [7, 7]
 
 
 def test_which_shapes_make_runs() -> None:
