@@ -55,7 +55,7 @@ Lane = NDArray[Any] | Packed
 
 def lane_parts(lane: Lane, n_rows: int) -> list[tuple[NDArray[Any], int]]:
     """Give the arrays of any lane; see `Packed.parts`."""
-    return lane.parts(n_rows) if isinstance(lane, Packed) else [(lane, lane.itemsize * n_rows)]
+    return [(lane, lane.itemsize * n_rows)] if isinstance(lane, np.ndarray) else lane.parts(n_rows)
 
 
 U8 = NDArray[np.uint8]

@@ -75,12 +75,15 @@ class Counted(Packed):
         differs = self[rows] != codes
         if valid is not None:
             differs &= valid
-        merged = np.concatenate((rows[differs].astype(np.int32), self._odd_rows))
-        # Of two that are of one row the first counts, which is the new one.
-        odd_rows, first = np.unique(merged, return_index=True)
+        new_rows, first = np.unique(rows[differs].astype(np.int32), return_index=True)
+        new_codes = codes[differs][first]
+        at = self._odd_rows.searchsorted(new_rows)
+        is_new = at == self._odd_rows.searchsorted(new_rows, "right")
+        odd_rows = np.insert(self._odd_rows, at[is_new], new_rows[is_new])
         if _FEW * len(odd_rows) > n_rows:
             return None
-        odd_codes = np.concatenate((codes[differs].astype(np.int32), self._odd_codes))[first]
+        odd_codes = np.insert(self._odd_codes, at[is_new], 0)
+        odd_codes[odd_rows.searchsorted(new_rows)] = new_codes
         return Counted(self._words, self._bases, self._last, odd_rows, odd_codes)
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
@@ -92,7 +95,7 @@ class Counted(Packed):
         start, stop, _ = rows.indices(len(self._words) * _WORD_ROWS)
         codes: I32 = np.empty(max(stop - start, 0), np.int32)
         made.spread_counted(self._words, self._bases, start, codes)
-        first, end = np.searchsorted(self._odd_rows, (start, start + len(codes))).tolist()
+        first, end = self._odd_rows.searchsorted(np.array((start, start + len(codes)), np.int32)).tolist()
         codes[self._odd_rows[first:end] - start] = self._odd_codes[first:end]
         return codes
 

@@ -61,9 +61,13 @@ class Locator:
         """Memory use in bytes."""
         return self._starts.nbytes + len(self._marks) + self._runs.nbytes + self._tail.nbytes
 
+    def is_due(self, n_rows: int) -> bool:
+        """Whether the next lookup in a segment of this size rebuilds the buckets."""
+        return n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
+
     def _update(self, segment: Stored) -> None:
         n_rows = segment.n_rows
-        is_due = n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
+        is_due = self.is_due(n_rows)
         first = 0 if is_due else self._n_rows
         hashes = np.empty(n_rows - first, np.int32)
         for start in range(first, n_rows, _HASH_ROWS):
@@ -124,6 +128,8 @@ class Locator:
             found.append(self._in_tail(segment, hashes & 0xFFFF))
         rows, keys = (np.concatenate(each) for each in zip(*found, strict=True))
         for column, word in zip(self.key_ids, words, strict=True):
+            if not len(rows):
+                return rows, keys
             same = (order_keys(segment.data[column][rows]) == word[keys]).nonzero()[0]
             rows, keys = rows[same], keys[same]
         pairs = rows << 32 | keys

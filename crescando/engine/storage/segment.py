@@ -271,7 +271,8 @@ class Segment(Stored):
             lane = lane if numbers is lane.numbers else lane.of(numbers)
         elif not isinstance(lane, Packed):
             lane = self._written(lane, rows, values)
-        self.data[column_id], self._sizes = lane, []
+        if lane is not self.data[column_id]:
+            self.data[column_id], self._sizes = lane, []
         bits = self.valid.get(column_id)
         if bits is None:
             if valid is None or valid.all():
@@ -280,7 +281,8 @@ class Segment(Stored):
         elif not isinstance(rows, slice) and self._is_shared(bits.packed):
             bits = Bits(bits.packed.copy())
         bits.put(rows, valid)
-        self.valid[column_id], self._sizes = bits, []
+        if bits is not self.valid.get(column_id):
+            self.valid[column_id], self._sizes = bits, []
 
     def place(self, target: slice, positions: U64) -> None:
         """Write ring positions of rows behind those in use, which have their keys already."""
@@ -425,6 +427,12 @@ class Segment(Stored):
     def is_sparse(self) -> bool:
         """Whether so many rows are dead that the others should move together."""
         return self.n_dead * 4 > self.n_rows
+
+    @property
+    def is_indexed(self) -> bool:
+        """Whether a key can be looked up without building the locator first."""
+        locator = self._locator
+        return locator is not None and not locator.is_due(self.n_rows)
 
     @property
     def n_wasted(self) -> int:

@@ -20,7 +20,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, new_pool
 from crescando.engine.statement.partition import placing
 from crescando.engine.storage.segment import Block, Segment, Still, code_dtype
-from crescando.engine.storage.segment_set import Holding
+from crescando.engine.storage.segment_set import SMALL_ROWS, Holding
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
@@ -301,10 +301,24 @@ class Table(Holding):
         Call between cycles only.
         """
         self.compact_segments()
-        if not self.shares_pools:
-            for column_id, pool in self.pools.items():
-                if len(pool) > self._pool_sizes.get(column_id, POOL_TEXTS_MIN):
-                    self._collect(column_id, pool)
+        for column_id in self._grown_pools():
+            self._collect(column_id, self.pools[column_id])
+
+    def _grown_pools(self) -> list[int]:
+        """Return the columns whose dictionaries are due for a search for unused strings."""
+        sizes = self._pool_sizes
+        grown = [each for each, pool in self.pools.items() if len(pool) > sizes.get(each, POOL_TEXTS_MIN)]
+        return grown if grown and not self.shares_pools else []
+
+    @property
+    def needs_upkeep(self) -> bool:
+        """Whether the next key operation may first compact, recode or index many rows."""
+        has_key = bool(self.schema.primary_key)
+        return bool(self._grown_pools()) or any(
+            each.is_sparse or (has_key and not each.is_indexed)
+            for each in self.all_segments()
+            if each.n_rows > SMALL_ROWS
+        )
 
     def reclaim(self) -> bool:
         """Free the memory of deleted rows and unused strings; True if rows may have moved.

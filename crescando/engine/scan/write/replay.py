@@ -114,9 +114,6 @@ class Replay:
         self._images = images
         self._groups = groups
         self._incoming = incoming
-        if isinstance(rematch, dict):  # SHIM
-            m = rematch  # SHIM
-            rematch = lambda s, r, ii, a, b: ((i, f) for i in ii for f in m[i].match(s, r))  # SHIM
         self._rematch = rematch
         self._matching = [index for index in range(len(groups)) if index not in incoming]
         self._found = found
@@ -327,10 +324,6 @@ class Replay:
                 group = self._groups[index]
                 order = group.order[found.operations]
                 kept = (order >= start) & (order < stop)
-                if group.coverage is not None:
-                    arcs, positions = self._images.arc[found.rows], self._images.position[found.rows]
-                    seen = group.coverage.visible(found.operations, arcs, positions)
-                    kept = kept if seen is None else kept & seen
                 found = found.pick(kept)
                 part = found.rows, order[kept] * self._width, index, found.operations, found.errors
                 (reads if group.plan.is_read else writes).append(part)
