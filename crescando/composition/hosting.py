@@ -1,7 +1,8 @@
 """The processes of one embedded cluster: started, found by name, ended.
 
 All of them share one event loop; slow work goes to the scanning threads and
-comes back into the loop. Everything here but `identify` is for the loop's thread.
+comes back into the loop. A brief cycle runs in the loop while those are idle, which saves two thread
+switches. Everything here but `identify` is for the loop's thread.
 """
 
 from __future__ import annotations
@@ -21,7 +22,7 @@ from crescando.errors import CrescandoError, DiskError
 from crescando.process import ProcessCore
 from crescando.protocol.discovery import NOBODY_LEADS
 from crescando.roles.storage.core import Storage
-from crescando.roles.storage.cycles import Execution
+from crescando.roles.storage.cycles import Executed, Execution
 from crescando.roles.storage.persistence import Persistence
 from crescando.roles.storage.scheduler.backpressure import MEASURE_S, Memory
 from crescando.roles.supervisor.core import Super
@@ -76,6 +77,7 @@ class Processes:
         self._transport = transport
         self._scanner = scanner
         self._meter = meter
+        self._n_scanning = 0
         self.on_disk_error: Callable[[DiskError], object] | None = None
         self._known: dict[ProcessId, Hosted] = {}
 
@@ -178,12 +180,20 @@ class Processes:
         if meter is not None:
             watch(meter, core)
 
+        # Looked up on the class: the adapter of a plug-in, which may block, has no such method.
+        is_brief = getattr(type(engine), "is_brief", None)
+
         def execute(work: Execution) -> None:
-            if hosted.engine is not None:
-                scan = partial(work.run, hosted.engine, perf_counter, worked_s)
-                self._scanner.submit(
-                    scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump)
-                )
+            if hosted.engine is None:
+                return
+            scan: Callable[[], Executed] = partial(work.run, hosted.engine, perf_counter, worked_s)
+            if work.is_light and not self._n_scanning and is_brief and is_brief(hosted.engine, work.steps[0]):
+                self._finish(hosted, pump, (scan if meter is None else meter.inline(scan))())
+                return
+            self._n_scanning += 1
+            self._scanner.submit(
+                scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump)
+            )
 
         def stopped(reason: str) -> None:
             hosted.forget(reason)
@@ -227,15 +237,19 @@ class Processes:
             hosted.pump.stop()
             hosted.forget(reason)
 
+    def _finish(self, hosted: Hosted, pump: Pump, result: Executed) -> None:
+        if result.n_bytes and isinstance(hosted.core, Storage):
+            BUDGET.update(hosted.core.memory)
+        hosted.cycle_s += result.took_s
+        pump.executed(result)
+
     def _executed(self, hosted: Hosted, pump: Pump, result: Any, error: Exception | None) -> None:
         """Bring a cycle's end from the scanning thread into the loop."""
 
         def take() -> None:
+            self._n_scanning -= 1
             if error is None:
-                if result.n_bytes and isinstance(hosted.core, Storage):
-                    BUDGET.update(hosted.core.memory)
-                hosted.cycle_s += result.took_s
-                pump.executed(result)
+                self._finish(hosted, pump, result)
             else:
                 # Whatever is not a function of operation and row must not be answered.
                 if isinstance(error, DiskError) and pump.is_running and self.on_disk_error is not None:

@@ -32,7 +32,7 @@ class Meter:
 
     def __init__(self) -> None:
         self.spent_ns: dict[str, int] = {}
-        self._below_ns = 0
+        self._below_ns = self._scanned_ns = 0
 
     def watch(self, layer: str, part: Any) -> None:
         """Count what a core, or a part of one, does in the loop's thread from now on."""
@@ -57,6 +57,11 @@ class Meter:
 
         return timed
 
+    def inline(self, work: Callable[[], Any]) -> Callable[[], Any]:
+        """Count work in the loop's thread as the engine's; the scan thread must be idle."""
+        self.spent_ns.setdefault("engine", 0)
+        return self._timed("engine", work)
+
     def scanning(self, work: Callable[[], Any]) -> Callable[[], Any]:
         """Give work for a scanning thread that counts as the engine's; one thread at a time may do it."""
 
@@ -65,14 +70,16 @@ class Meter:
             try:
                 return work()
             finally:
-                self.spent_ns["engine"] = self.spent_ns.get("engine", 0) + thread_time_ns() - began_ns
+                took_ns = thread_time_ns() - began_ns
+                self._scanned_ns += took_ns
+                self.spent_ns["engine"] = self.spent_ns.get("engine", 0) + took_ns
 
         return timed
 
     def counters(self) -> dict[str, int]:
         """Give milliseconds by layer, and of the whole process; called in the loop's thread."""
         spent_ns = dict(self.spent_ns)
-        in_cores_ns = sum(ns for layer, ns in spent_ns.items() if layer != "engine")
+        in_cores_ns = sum(spent_ns.values()) - self._scanned_ns
         spent_ns["transport"] = thread_time_ns() - in_cores_ns
         spent_ns["all"] = process_time_ns()
         return {f"cpu_{layer}_ms": ns // _NS_PER_MS for layer, ns in spent_ns.items()}

@@ -33,7 +33,7 @@ class Pump:
     transport : Transport
     scheduler : Scheduler
     execute : callable, optional
-        Called with `Output.execute`; calls `executed` when the work is done.
+        Called with `Output.execute`; calls `executed` when the work is done, possibly at once.
     after_turn : callable, optional
         Called with the core after each turn, to collect what users wait for.
     stopped : callable, optional
@@ -218,7 +218,7 @@ class Pump:
         self._wake_at_s = wake_at_s = output.wake_at_s
         # A follower puts its doubt off with each message; the timer that is set
         # finds out when it comes, which is cheaper than setting it anew.
-        if wake_at_s is not None and wake_at_s < self._armed_s:
+        if wake_at_s is not None and wake_at_s < self._armed_s and self.is_running:
             self._arm(wake_at_s)
 
     def _arm(self, wake_at_s: float) -> None:

@@ -112,13 +112,6 @@ class Interleaved(msgspec.Struct, frozen=True):
         first = self.parts[0]
         return first.sender if isinstance(first, Operations) else first[0].sender
 
-    def ranks(self) -> list[I64]:
-        """Give for each part which of all these operations, counted in order, its own are."""
-        whole = np.concatenate(self.places)
-        ranks = np.empty(len(whole), np.int64)
-        ranks[np.argsort(whole)] = np.arange(len(whole))
-        return np.split(ranks, np.cumsum([len(places) for places in self.places])[:-1])
-
     def split(self) -> list[Operation]:
         """Give the same operations one by one."""
         every = [operation for part in self.parts for operation in _alone(part)]
@@ -334,8 +327,12 @@ def join(pieces: Sequence[Members]) -> Members:
 
 def _renumbered(pieces: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
     """Put indices into several lists end to end, as indices into one list without duplicates."""
+    first = pieces[0][1]
+    if len(first) == 1 and all(items == first for _, items in pieces):
+        return np.concatenate([index for index, _ in pieces]), first
     known: dict[V, int] = {}
     numbers = []
     for index, items in pieces:
-        numbers.append(np.array([known.setdefault(item, len(known)) for item in items])[index])
+        codes = [known.setdefault(item, len(known)) for item in items]
+        numbers.append(index if codes == [0] else np.array(codes)[index])
     return np.concatenate(numbers), list(known)

@@ -52,17 +52,21 @@ from crescando.roles.storage.deliveries import Arrivals
 from crescando.roles.storage.leased_reads import NO_LEASE, Serving
 from crescando.roles.storage.persistence import Configured, Journal, Persistence
 from crescando.roles.storage.reporting import Reporter
+from crescando.roles.storage.scheduler.admission import Admitted
 from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
 from crescando.roles.storage.scheduler.budget import Load, Mean
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
-from crescando.routing.ecast.messages import Lease, ReadRefused
+from crescando.routing.ecast.messages import Deliver, Lease, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
 from crescando.routing.store import StoreConfig
 from crescando.routing.tables import TableConfig
 from crescando.schema import TableSchema
 from crescando.types import FULL_RING, ProcessId, Scope
+
+LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
+"""The limits of a light cycle (`Execution.is_light`); the time is far below the heartbeat interval."""
 
 
 class Storage:
@@ -232,6 +236,8 @@ class Storage:
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
         """Take a message of a router, a client, a super or another storage process."""
         match message:
+            case Deliver():  # The most frequent by far.
+                self.multicast.on_message(peer, message, now_s)
             case Attach() | Taken() | Answered() | Inquire():
                 self.reporter.on_message(peer, message)
             case Forget():
@@ -295,12 +301,13 @@ class Storage:
 
     def _apply_backpressure(self, now_s: float) -> None:
         """Report a changed headroom, and withhold confirmations while too much work is queued."""
-        headroom = self.memory.headroom(self.n_bytes_queued)
+        queued_bytes = self.n_bytes_queued
+        headroom = self.memory.headroom(queued_bytes)
         if headroom != self._headroom and self.following.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))
-        backlog_s = self.waiting.backlog_s * self._mean.stretch
-        if self._is_busy and headroom != 0 and self.memory.may_fill(self.n_bytes_queued):
+        backlog_s = self.waiting.backlog_s and self.waiting.backlog_s * self._mean.stretch
+        if self._is_busy and headroom != 0 and self.memory.may_fill(queued_bytes):
             # Senders must not get new credit before the next report.
             backlog_s = math.inf
         is_behind = self._restraint.look(backlog_s, now_s)
@@ -321,21 +328,19 @@ class Storage:
             elif isinstance(event, StableEvent):
                 self._out.stop = self._out.stop or self.following.settle(event)
                 self._out.send += self._retirement.settle(event)
-        self._take_basic(now_s)
+        if not self._serving.is_idle:
+            self._take_basic(now_s)
         for client, numbers in self._called_off.items():
             self._call_off(client, numbers)
         self._called_off.clear()
-        has_questions = bool(self._replica_reads or self._questions or self._weighings or self._must_measure)
-        can_enter = bool(self.waiting)
-        has_work = can_enter or has_questions or self.copies.has_work or self.pins.has_work
-        if has_work and not self._is_busy and not self._out.stop:
+        if not self._is_busy and not self._out.stop and (self.waiting.n or self._has_other_work):
             self._start_cycle(now_s)
         self.reporter.ledgers.flush(now_s)
         self.staging.flush(now_s, delivered=self.multicast.delivered)
-        for body in self.staging.take_to_say():
-            self._submit(body)
-        self.copies.need(self.staging.needed())
-        self._work_on_copies(now_s)
+        self.copies.flush(now_s, is_full=self.memory.is_full)
+        has_bulk = not (self.staging.is_idle and self.copies.is_idle and self.pins.is_idle)
+        if has_bulk:
+            self._work_on_bulk(now_s)
         if self.persistence is not None:
             self._persist(self.persistence, now_s)
         self._apply_backpressure(now_s)
@@ -345,17 +350,25 @@ class Storage:
         out.connect += protocol.connect
         # Here and nowhere before: what was read in time may have waited since.
         out.send = self._serving.screen([*out.send, *self.reporter.take_to_send()], now_s)
-        out.send += self.copies.take_to_send()
-        out.send += self.staging.take_to_send()
-        out.send += self.pins.take_to_send(now_s)
+        if has_bulk:
+            out.send += self.copies.take_to_send()
+            out.send += self.staging.take_to_send()
+            out.send += self.pins.take_to_send(now_s)
+            out.wake_at_s = earliest(self.copies.wake_at_s, self.pins.wake_at_s, self.staging.wake_at_s)
         out.send += protocol.send
         out.send += self._serving.lease.ask(now_s, self.multicast.lead)
         ledgers_s, restraint_s = self.reporter.ledgers.wake_at_s, self._restraint.wake_at_s
-        copies_s, serving_s, pins_s = self.copies.wake_at_s, self._serving.wake_at_s, self.pins.wake_at_s
         out.wake_at_s = earliest(
-            protocol.wake_at_s, ledgers_s, restraint_s, serving_s, copies_s, pins_s, self.staging.wake_at_s
+            out.wake_at_s, protocol.wake_at_s, ledgers_s, restraint_s, self._serving.wake_at_s
         )
         return out
+
+    @property
+    def _has_other_work(self) -> bool:
+        """Whether anything but the queue needs a cycle."""
+        if self._replica_reads or self._questions or self._weighings or self._must_measure:
+            return True
+        return self.pins.has_work or (not self.copies.is_idle and self.copies.has_work)
 
     def _start_cycle(self, now_s: float) -> None:
         cycle = self._out.execute = self._next_cycle()
@@ -375,10 +388,10 @@ class Storage:
                 persistence.logged = self.multicast.delivered
         self.multicast.limit_confirms(persistence.logged)
 
-    def _work_on_copies(self, now_s: float) -> None:
-        """Say in the order what is to be said of copies, and see to their sessions."""
-        self.copies.flush(now_s, is_full=self.memory.is_full)
-        for body in self.copies.take_to_say():
+    def _work_on_bulk(self, now_s: float) -> None:
+        """Submit the progress of loads and transfers to the log, and manage their connections."""
+        self.copies.need(self.staging.needed())
+        for body in (*self.staging.take_to_say(), *self.copies.take_to_say()):
             self._submit(body)
         self._out.reset += self.copies.take_to_reset()
         self._out.connect += self.copies.take_to_connect(now_s)
@@ -467,6 +480,7 @@ class Storage:
 
     def _next_cycle(self) -> Execution:
         admitted = self.waiting.take()
+        is_light = self._is_light(admitted)
         self._load = admitted.load
         self._cycle_bytes += admitted.n_bytes
         upto = max(self.executed, admitted.upto)
@@ -490,10 +504,21 @@ class Storage:
             self.pins.take_work(),
             self._journal,
             self.memory.short_bytes,
+            is_light and not measures,
+        )
+
+    def _is_light(self, admitted: Admitted[Any]) -> bool:
+        load, steps = admitted.load, admitted.steps
+        if not 0 < load.n <= LIGHT_OPERATIONS or admitted.n_bytes > LIGHT_BYTES or load.expected_s > LIGHT_S:
+            return False
+        if len(steps) > 1 or set(map(type, steps[0])) != {Operation} or self._has_other_work or self._areas:
+            return False
+        return self.persistence is None or not (
+            admitted.written_bytes[0] or self.persistence.status.is_writing
         )
 
     def _copy_work(self) -> CopyWork:
-        makes, hands = self.copies.take_work()
+        makes, hands = ((), ()) if self.copies.is_idle else self.copies.take_work()
         return CopyWork(self._areas, makes, hands, self.limits.copy_s, self.limits.cycle_operations)
 
     # Questions outside the order.

@@ -46,12 +46,14 @@ class Weighing:
         return Weighs(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
 
 
+_NOT_MOVED = Moved()
+
 COPY_SHARE = 0.5
 """Copies, and reads of pins, may each take so much of the time that operations take beside them: who
 serves goes on serving."""
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class CopyWork:
     """What a cycle is to do for copies, behind its operations.
 
@@ -87,13 +89,13 @@ class CopyWork:
         weighs : bool
         """
         if not len(self.areas):
-            return Moved()
+            return _NOT_MOVED
         allowed_s = self.target_s if operations_s is None else min(self.target_s, COPY_SHARE * operations_s)
         budget = self.areas.budget(clock, allowed_s, is_shared=operations_s is not None)
         return self.areas.advance(engine, self.makes, self.hands, budget, self.operations_max, weighs)
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Execution:
     """One cycle's work: runs of operations, and what changes the engine between them."""
 
@@ -111,6 +113,8 @@ class Execution:
     journal: Journal | None = None
     reclaim_bytes: int = UNLIMITED
     """The measured size above which the engine must free the memory of deleted data."""
+    is_light: bool = False
+    """Whether it is one step of a few cheap operations, without disk access or other work."""
 
     def run(
         self,
@@ -133,7 +137,7 @@ class Execution:
         begin_s = 0.0 if clock is None else clock()
         busy_from_s = 0.0 if processor is None else processor()
         results: list[Results] = []
-        areas = self.copies.areas
+        areas, has_operations = self.copies.areas, False
         for step, written_bytes in zip(self.steps, self._written_bytes(), strict=True):
             if isinstance(step, TakePin):
                 self.pins.images.take(step, engine)
@@ -145,15 +149,15 @@ class Execution:
             else:
                 executed = engine.execute(step, self.cancelled)
                 results += executed
+                has_operations = True
                 if self.journal is not None:
                     self.journal.record(step, executed)
                 areas.note(step, written_bytes)
-        told = tuple((each, engine.explain(each.shape, each.parameters)) for each in self.questions)
+        told = self.questions and tuple((x, engine.explain(x.shape, x.parameters)) for x in self.questions)
         took_s = 0.0 if clock is None else clock() - begin_s
         worked_s = 0.0 if processor is None else processor() - busy_from_s
         logged = None if self.journal is None else self.journal.commit(took_s)
-        weighed = tuple((each.asker, each.answer(engine)) for each in self.weighings)
-        has_operations = any(not isinstance(step, Barrier | TakePin | JournalStep) for step in self.steps)
+        weighed = self.weighings and tuple((each.asker, each.answer(engine)) for each in self.weighings)
         moved = self.copies.run(engine, clock, took_s if has_operations else None, weighs=self.weighs)
         beside_s = COPY_SHARE * took_s if has_operations else None
         pinned = self.pins.run(clock, beside_s)
@@ -182,7 +186,7 @@ class Execution:
         return self.written_bytes or repeat(0, len(self.steps))
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Executed:
     """What a cycle gave.
 

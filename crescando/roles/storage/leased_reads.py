@@ -163,6 +163,11 @@ class Serving:
         self._come = [each for each in self._come if each[0] != client]
         self._held = deque(each for each in self._held if each.client != client)
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no basic read is waiting."""
+        return not (self._come or self._held)
+
     def look(
         self, now_s: float, *, delivered: int, config: StoreConfig | None, is_over_budget: bool
     ) -> tuple[list[Delivery], list[tuple[ProcessId, BasicRefused]]]:
@@ -255,6 +260,8 @@ class Serving:
     @property
     def wake_at_s(self) -> float | None:
         """When to ask for a lease, or to refuse what is held."""
+        if not self._held:
+            return self.lease.wake_at_s
         return earliest(self.lease.wake_at_s, *(each.by_s for each in self._held))
 
     # Answers.

@@ -44,6 +44,11 @@ class Outbox:
         """What waits."""
         return self._bytes
 
+    @property
+    def is_saturated(self) -> bool:
+        """Whether another long result would have to wait."""
+        return self._n_open >= PIECES_OPEN_MAX
+
     def offer(self, results: Results, room: int) -> tuple[list[Results], list[int]]:
         """Take results.
 
@@ -72,7 +77,7 @@ class Outbox:
                 _refused(piece, f"of more than {self._bytes_max >> 20} MiB are queued for this client")
             )
             return to_send, ended + _ended(to_send[-1])
-        if self._n_open < PIECES_OPEN_MAX:
+        if not self.is_saturated:
             self._n_open += 1
             return [*to_send, piece], ended + _ended(piece)
         if piece.n_bytes > room:

@@ -316,6 +316,10 @@ class Ledgers:
     def __iter__(self) -> Iterator[Ledger]:
         return iter(self._of.values())
 
+    def get(self, client: ProcessId) -> Ledger | None:
+        """Return the ledger of a client, if it has one."""
+        return self._of.get(client)
+
     def of(self, client: ProcessId, *, is_member: bool) -> Ledger:
         """Give what a client may still ask about; of one that is unknown and no member nothing is kept."""
         found = self._of.get(client)

@@ -13,7 +13,7 @@ import msgspec
 
 from crescando.engine.base import Failed, Results
 from crescando.engine.write_results import Written
-from crescando.protocol.messages import Answered, Attach, Inquire, Taken, is_long
+from crescando.protocol.messages import Answered, Attach, Inquire, Taken
 from crescando.protocol.migration import Outcomes
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.outbox import Outbox, n_outcomes, numbers_of
@@ -52,7 +52,8 @@ class Reporter:
 
     def ledger(self, client: ProcessId) -> Ledger:
         """Give what a client may still ask about."""
-        return self.ledgers.of(client, is_member=self._is_member(client))
+        found = self.ledgers.get(client)
+        return self.ledgers.of(client, is_member=self._is_member(client)) if found is None else found
 
     def on_message(self, peer: ProcessId, message: Attach | Taken | Answered | Inquire) -> None:
         """Take a client's word on its session."""
@@ -85,10 +86,12 @@ class Reporter:
         Those come first who are told least: in one event loop nobody waits until
         thousands have been told.
         """
-        told: dict[ProcessId, int] = {}
+        if len(results) > 1:
+            told: dict[ProcessId, int] = {}
+            for each in results:
+                told[each.to] = told.get(each.to, 0) + n_outcomes(each)
+            results = sorted(results, key=lambda each: told[each.to])
         for each in results:
-            told[each.to] = told.get(each.to, 0) + n_outcomes(each)
-        for each in sorted(results, key=lambda each: told[each.to]):
             self._report(each)
 
     def keep_replayed(self, results: Sequence[Results]) -> None:
@@ -160,16 +163,17 @@ class Reporter:
         # Whoever is not there gets nothing, and will ask.
         outbox = self._clients.get(results.to)
         if outbox is not None:
-            room = self._limits.answers_total_bytes - self.unsent_bytes if is_long(results) else 0
+            room = self._limits.answers_total_bytes - self.unsent_bytes if outbox.is_saturated else 0
             self._send_all(results.to, *outbox.offer(results, room))
         else:
             self._send_all(results.to, [], numbers_of(results))
 
     def _send_all(self, client: ProcessId, to_send: list[Results], ended: list[int]) -> None:
         """Send results, with which the answers of some reads are given."""
-        self.ledger(client).leave(ended)
+        if ended:
+            self.ledger(client).leave(ended)
         if client in self._clients:
-            self._to_send.extend((client, results) for results in to_send)
+            self._to_send += [(client, results) for results in to_send]
 
 
 def _grouped(pieces: Sequence[Written]) -> Iterator[list[Written]]:

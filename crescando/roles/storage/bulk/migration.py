@@ -266,6 +266,14 @@ class Copies:
     # The engine's thread.
 
     @property
+    def is_idle(self) -> bool:
+        """Whether there is no transfer, no connection to manage and nothing to send."""
+        has_output = self._to_say or self._to_send or self._reset
+        return not (
+            self._incoming or self._outgoing or self._is_behind or self.also or self._try_at_s or has_output
+        )
+
+    @property
     def has_work(self) -> bool:
         """Whether a cycle has something to do for copies."""
         return (

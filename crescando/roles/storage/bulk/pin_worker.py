@@ -92,6 +92,8 @@ class PinsDone:
     n_bytes: int = 0
 
 
+_NOTHING_DONE = PinsDone()
+
 _Key = tuple[PinId, bytes, bytes, tuple[int, int], int]
 
 
@@ -205,6 +207,11 @@ class PinnedImages:
         return tuple(taken)
 
     @property
+    def is_idle(self) -> bool:
+        """Whether there is no pin and nothing to do or report."""
+        return not (self._pins or self._jobs or self._taken or self._owed_s)
+
+    @property
     def is_behind(self) -> bool:
         """Whether some read waits for more steps."""
         return bool(self._jobs)
@@ -215,7 +222,7 @@ class PinnedImages:
         return sum(read.n_bytes for read in self._reads.values())
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class PinWork:
     """What a cycle is to do for pins, behind its operations.
 
@@ -244,6 +251,8 @@ class PinWork:
             How long it may take beside operations; None if there were none.
         """
         images = self.images
+        if images.is_idle and not self.fetches:
+            return _NOTHING_DONE
         for pin in self.ends:
             images.end(pin)
         seconds = self.target_s if allowed_s is None else min(self.target_s, allowed_s)

@@ -263,6 +263,11 @@ class Pins:
     # The engine's thread.
 
     @property
+    def is_idle(self) -> bool:
+        """Whether there is no pin to expire and nothing to send."""
+        return not (self._pins or self._to_send)
+
+    @property
     def has_work(self) -> bool:
         """Whether a cycle has something to do for pins."""
         return self._is_behind or bool(self._fetches or self._ends)

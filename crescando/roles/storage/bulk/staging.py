@@ -208,6 +208,11 @@ class Staging:
             if lacking.asked == peer:
                 lacking.asked, lacking.ask_at_s = None, 0.0
 
+    @property
+    def is_idle(self) -> bool:
+        """Whether no chunk is retained or missing, and there is nothing to send."""
+        return not (self._kept or self._lacking or self._to_say or self._to_send)
+
     def needed(self) -> frozenset[ProcessId]:
         """Give the storage processes with which there must be a session."""
         return frozenset(

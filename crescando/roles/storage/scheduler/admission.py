@@ -139,24 +139,23 @@ class Admitted(Generic[C]):
         for each in some:
             self.n_bytes += each.n_bytes
             self.upto = max(self.upto, each.last_position)
-            if isinstance(each, Whole) and isinstance(each.work, LoadStep):
-                self.add((each.work,))
-                self.written_bytes[-1] += each.n_bytes
-                continue
-            if isinstance(each, Whole) and not isinstance(each.work, tuple):
-                self.steps.append(cast("C", each.work))
+            if isinstance(each, Bunch):
+                self.add(each.entries, 0 if each.is_read else each.n_bytes)
+            elif isinstance(each.work, LoadStep):
+                self.add((each.work,), each.n_bytes)
+            elif isinstance(each.work, tuple):
+                self.add(each.entries, each.n_bytes)
+            else:
+                self.steps.append(each.work)
                 self.written_bytes.append(0)
-                continue
-            self.add(each.entries)
-            if not (isinstance(each, Bunch) and each.is_read):
-                self.written_bytes[-1] += each.n_bytes
 
-    def add(self, entries: Iterable[Entry]) -> None:
+    def add(self, entries: Iterable[Entry], written_bytes: int = 0) -> None:
         """Add operations behind all others."""
         if not self.steps or not isinstance(self.steps[-1], list):
             self.steps.append([])
             self.written_bytes.append(0)
         cast("list[Entry]", self.steps[-1]).extend(entries)
+        self.written_bytes[-1] += written_bytes
 
 
 class Admission(Generic[C]):

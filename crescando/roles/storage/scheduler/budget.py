@@ -1,6 +1,6 @@
 """The cost model and the budget of a cycle.
 
-A cycle costs its scans plus a time per operation. All shapes that only compare columns with constants share
+A cycle costs its scans plus a time per operation. All shapes that compare a column with a constant share
 one scan per table; any other shape has its own. Only whole cycles are timed, so an error is attributed
 proportionally, and cycles of different sizes separate the scan from the operations. Times are CPU times:
 counting the wait for a core would shrink cycles and make everything slower still.
@@ -76,18 +76,14 @@ _COMPARISONS = frozenset({"=", "<", "<=", ">", ">=", "in"})
 
 
 def _shares_scan(shape: Shape) -> bool:
-    if shape.group_by or shape.order:
-        return False
     pending = [shape.where]
     while pending:
-        term = pending.pop()
-        if not isinstance(term, Apply):
-            return False
-        if term.op == "and":
-            pending += term.args
-        elif term.op not in _COMPARISONS or set(map(type, term.args)) != {ColumnRef, Parameter}:
-            return False
-    return True
+        if isinstance(term := pending.pop(), Apply):
+            if term.op == "and":
+                pending += term.args
+            elif term.op in _COMPARISONS and set(map(type, term.args)) == {ColumnRef, Parameter}:
+                return True
+    return False
 
 
 class Scan:
