@@ -2,19 +2,29 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import partial
 from typing import Any, Generic, TypeVar
 
 import msgspec
 import numpy as np
 
-from crescando.client.binder.normalize import TooManyConstants, form_of, without_constants
+from crescando.client.binder.normalize import (
+    Uncacheable,
+    call_key,
+    call_without_constants,
+    constant_key,
+    form_of,
+    is_short,
+    without_constants,
+)
 from crescando.client.binder.template import Params, Prepared, Template, bind_returning
-from crescando.client.execution.dispatcher import Again, Catalog, Desk, Flight
+from crescando.client.execution.backend import Flight
+from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.merge import Finish
-from crescando.client.expressions.parameters import by_key
+from crescando.client.expressions.parameters import Value
 from crescando.client.futures.slices import stretches
 from crescando.errors import (
     KeyUpdateError,
@@ -24,7 +34,7 @@ from crescando.errors import (
     UnknownColumnError,
     UnknownTableError,
 )
-from crescando.protocol.requests import Explanation, Request
+from crescando.protocol.requests import Explanation, Explanations, Request
 from crescando.schema import TableSchema
 
 H = TypeVar("H", bound=ReadHandle[Any] | WriteHandle)
@@ -53,41 +63,48 @@ class _Origin(msgspec.Struct, frozen=True):
     schema: TableSchema
     statement: Statement
 
-    def handle_maker(self) -> Callable[[Flight], Any]:
+    def handle_maker(self) -> Callable[[Any], Any]:
         if self.statement.finish is not None:
             return partial(ReadHandle, self.desk, self.statement.finish)
         returning = bind_returning(self.statement.template.returning, self.schema)
         return partial(WriteHandle.of_one, self.desk, self.schema, returning)
 
-    def prepare(self, template: Template) -> Prepared:
-        return Prepared(template, self.schema, self.desk.backend.request_bytes_max)
+    def prepare(self, template: Template, n_constants: int = 0) -> Prepared:
+        constants = tuple(map(constant_key, range(n_constants)))
+        return Prepared(template, self.schema, self.desk.backend.request_bytes_max, constants)
+
+    @property
+    def schemas(self) -> tuple[TableSchema, ...]:
+        return (self.schema,)
+
+    def rebind(self, params: Params, catalog: Catalog) -> tuple[Request, Finish[Any] | None]:
+        name = self.schema.name
+        if name not in catalog:
+            raise UnknownTableError(name, tuple(catalog))
+        new = _origin(self.desk, self.build, catalog[name])
+        template = new.statement.template
+        # The write's handle already holds the names of the returned columns.
+        if template.returning != self.statement.template.returning:
+            raise StatementError(
+                f"table {name!r} was recreated with different returning columns; nothing was written, retry"
+            )
+        return new.prepare(template).request(params), new.statement.finish
 
 
 def _origin(desk: Desk, build: Build, schema: TableSchema) -> _Origin:
     return _Origin(desk, build, schema, build(schema))
 
 
-class _Binding(msgspec.Struct, gc=False, eq=False):
-    """What prepares one operation once more."""
+def builder(build: Callable[..., Statement], *arguments: object) -> Build:
+    """Bind a call's arguments, copying collections, since they are read again if the table is recreated."""
+    return partial(build, *map(copied, arguments))
 
-    origin: _Origin
-    params: Params
-    finish: Finish[Any] | None = None
 
-    def __call__(self, catalog: Catalog) -> Request:
-        old = self.origin
-        name = old.schema.name
-        if name not in catalog:
-            raise UnknownTableError(name, tuple(catalog))
-        new = _origin(old.desk, old.build, catalog[name])
-        template = new.statement.template
-        # The write's handle already holds the names of the returned columns.
-        if template.returning != old.statement.template.returning:
-            raise StatementError(
-                f"table {name!r} was recreated with different returning columns; nothing was written, retry"
-            )
-        self.finish = new.statement.finish
-        return new.prepare(template).request(self.params)
+def copied(argument: Any) -> Any:
+    """Return a collection or iterator as a new list or dict, and any other argument unchanged."""
+    if argument is None or isinstance(argument, (str, int, bytes)) or not isinstance(argument, Iterable):
+        return argument
+    return dict(argument) if isinstance(argument, Mapping) else list(argument)
 
 
 class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False):
@@ -103,22 +120,6 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
     def __call__(self, catalog: Catalog) -> Request:
         """Prepare it once more, against a newer catalog."""
         return self.statement.again(self.params, catalog)
-
-
-class _Bindings(Sequence[Again]):
-    """What prepares each of many operations of one statement once more."""
-
-    __slots__ = ("_origin", "_params_list")
-
-    def __init__(self, origin: _Origin, params_list: Sequence[Params]) -> None:
-        self._origin = origin
-        self._params_list = params_list
-
-    def __len__(self) -> int:
-        return len(self._params_list)
-
-    def __getitem__(self, place: Any) -> Any:
-        return _Binding(self._origin, self._params_list[place])
 
 
 class _Current(msgspec.Struct, Generic[H], frozen=True):
@@ -151,7 +152,7 @@ class PreparedStatement(Generic[H]):
     def __call__(self, params: Params = ()) -> H:
         """Submit one operation with these parameter values and return its handle."""
         now = self._current()
-        return now.handle(self._desk.send_one(now.prepared.request(params), _Binding(now.origin, params)))
+        return now.handle(self._desk.send_one(now.prepared.request(params), now.origin, params))
 
     def many(self, params_list: Sequence[Params]) -> list[H]:
         """Submit one operation per set of values, in order, as a batch.
@@ -184,7 +185,7 @@ class PreparedStatement(Generic[H]):
             return []
         now = self._current()
         requests = now.prepared.requests(params_list)
-        flights = self._desk.send(requests, _Bindings(now.origin, params_list))
+        flights = self._desk.send(requests, [now.origin] * len(params_list), params_list)
         handles: list[H] = []
         for some in stretches(len(flights)):
             handles += map(now.handle, flights[some])
@@ -207,7 +208,7 @@ class PreparedStatement(Generic[H]):
         self._desk.check_usable()
         future = self._desk.backend.explain(request)
         handle: ControlHandle[tuple[Explanation, ...]] = ControlHandle(
-            self._desk, future, lambda told: told, f"explain() on table {self._table!r}"
+            self._desk, future, Explanations, f"explain() on table {self._table!r}"
         )
         return handle.result(timeout_s)
 
@@ -231,7 +232,7 @@ class PreparedStatement(Generic[H]):
 
     def again(self, params: Params, catalog: Catalog) -> Request:
         """Rebuild the request for one set of values after a catalog change."""
-        return _Binding(self._now.origin, params)(catalog)
+        return self._now.origin.rebind(params, catalog)[0]
 
     def __repr__(self) -> str:
         return f"<prepared {self._now.prepared.template.kind.value} on {self._table!r}>"
@@ -252,40 +253,84 @@ def _rows(params_list: Any) -> list[Params]:
     return list(map(tuple, array.tolist() if array.dtype.kind in "biufSU" else array))
 
 
-def submit_once(desk: Desk, table: str, build: Build, params: Params) -> Any:
-    """Submit an unprepared statement and return its handle."""
+class _Cached(msgspec.Struct, frozen=True):
+    """Everything about an unprepared call that does not depend on its values."""
+
+    origin: _Origin
+    prepared: Prepared
+    constants: tuple[Value, ...]
+    """Those written in its SQL strings and options."""
+    options: tuple[Any, ...]
+    handle: Callable[[Flight], Any]
+
+
+def submit_once(
+    desk: Desk,
+    table: str,
+    params: Params,
+    build: Callable[..., Statement],
+    where: Any,
+    assignments: Any,
+    *options: Any,
+) -> Any:
+    """Submit the statement ``build(where, assignments, *options, schema)`` and return its handle."""
+    found: list[Value] = []
     try:
-        origin = _origin(desk.home, build, desk.schema(table))
-        request = _request(origin, params)
-    except SCHEMA_ERRORS:
-        desk.recheck_catalog()
-        raise
-    handle = origin.handle_maker()
-    return desk.hand_out([handle(desk.send_one(request, _Binding(origin, params)))])[0]
+        schema = desk.schema(table)
+        # By identity, since a new cluster reuses table ids; the entry keeps its schema alive.
+        key = (id(schema), build, call_key(where, assignments, options, found))
+        cached = desk.statements.get(key)
+        if cached is None:
+            options = tuple(map(copied, options))
+            general = partial(build, *call_without_constants(where, assignments), *options)
+            cached = _plan(_origin(desk.home, general, schema), len(found), options)
+            if is_short(key):
+                desk.remember(key, cached)
+        origin, constants = cached.origin, cached.constants
+        if found:
+            constants = (*found, *constants)
+            written = partial(build, where, copied(assignments), *cached.options)
+            origin = _Origin(origin.desk, written, schema, origin.statement)
+        request, handle = cached.prepared.request(params, constants), cached.handle
+    except (StatementError, Uncacheable):
+        request = None
+    if request is None:
+        try:
+            origin = _origin(desk.home, builder(build, where, assignments, *options), desk.schema(table))
+            request, handle = _request(origin, params), origin.handle_maker()
+        except SCHEMA_ERRORS:
+            desk.recheck_catalog()
+            raise
+    return desk.hand_out(handle(desk.send_one(request, origin, params)))
+
+
+def _plan(origin: _Origin, n_found: int = 0, options: tuple[Any, ...] = ()) -> _Cached:
+    """Prepare a call. Statements that differ only in their constants share their plans."""
+    template, desk = origin.statement.template, origin.desk
+    form, constants = form_of(template)
+    key = (id(origin.schema), form)
+    prepared = desk.statements.get(key)
+    if prepared is None:
+        prepared = origin.prepare(without_constants(template, n_found), n_found + len(constants))
+        desk.remember(key, prepared)
+    return _Cached(origin, prepared, constants, options, origin.handle_maker())
 
 
 def _request(origin: _Origin, params: Params) -> Request:
-    """Bind a statement. Its plans are cached by form; nothing that holds a constant is."""
-    template = origin.statement.template
-    try:
-        form, constants = form_of(template)
-        # By identity, since a new cluster reuses table ids; the cached plan keeps its schema alive.
-        key = (id(origin.schema), form)
-        prepared = origin.desk.statement(key, lambda: origin.prepare(without_constants(template)))
-        values = by_key(params)
-        values.update(constants)
-        return prepared.request(values)
-    except (StatementError, TooManyConstants):
-        # Bound as written, it either works or reports the error in the user's own terms.
-        return origin.prepare(template).request(params)
+    with suppress(StatementError, Uncacheable):
+        cached = _plan(origin)
+        return cached.prepared.request(params, cached.constants)
+    # Bound as written, it either works or reports the error in the user's own terms.
+    return origin.prepare(origin.statement.template).request(params)
 
 
 def submit_many(desk: Desk, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
     """Submit operations of any prepared statements, in order; see `PreparedStatement.many`."""
     if not operations:
         return []
-    agains = [_Binding(operation.origin, operation.params) for operation in operations]
-    flights = desk.send([operation.request for operation in operations], agains)
-    return desk.hand_out(
-        [operation.handle(flight) for operation, flight in zip(operations, flights, strict=True)]
+    flights = desk.send(
+        [each.request for each in operations],
+        [each.origin for each in operations],
+        [each.params for each in operations],
     )
+    return [desk.hand_out(each.handle(flight)) for each, flight in zip(operations, flights, strict=True)]

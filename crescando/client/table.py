@@ -3,10 +3,9 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
-from functools import partial
 from typing import Any, get_args
 
 from crescando.client.binder.arguments import (
@@ -30,17 +29,22 @@ from crescando.client.binder.template import (
     AggregateCall,
     Params,
     Template,
-    bind_returning,
     group_columns,
 )
 from crescando.client.data.answer import Answer
-from crescando.client.data.intake import take_in
 from crescando.client.execution.clauses import Clauses
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
-from crescando.client.execution.inserts import load_again, load_requests
+from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
-from crescando.client.prepared import SCHEMA_ERRORS, Build, PreparedStatement, Statement, submit_once
+from crescando.client.prepared import (
+    SCHEMA_ERRORS,
+    PreparedStatement,
+    Statement,
+    builder,
+    copied,
+    submit_once,
+)
 from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, StatementError
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError
@@ -170,7 +174,8 @@ class Table:
         StatementError
             If the statement is invalid. Nothing is sent.
         """
-        return self._write(_builder(_update, where, set, returning), params)
+        handle: WriteHandle = submit_once(self._desk, self.name, params, _update, where, set, returning)
+        return handle
 
     def delete(self, where: Where, params: Params = (), *, returning: Returning = None) -> WriteHandle:
         """Delete the rows that match a predicate.
@@ -189,7 +194,8 @@ class Table:
         WriteHandle
             The pending write.
         """
-        return self._write(_builder(_delete, where, returning), params)
+        handle: WriteHandle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
+        return handle
 
     # Reads.
     def select(
@@ -248,8 +254,8 @@ class Table:
         DeadlineError
             If the timeout expires. The read is cancelled.
         """
-        build = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
-        answer: Answer = self._wait(build, params, timeout_s)
+        options = copied(columns), copied(order_by), offset, limit, isolation
+        answer: Answer = self._wait(timeout_s, params, _distinct if distinct else _select, where, *options)
         return answer
 
     def select_nowait(
@@ -265,8 +271,11 @@ class Table:
         isolation: Isolation = "sequential",
     ) -> ReadHandle[Answer]:
         """Like `select`, but return a handle."""
-        select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
-        return self._read(select, params)
+        build = _distinct if distinct else _select
+        handle: ReadHandle[Answer] = submit_once(
+            self._desk, self.name, params, build, where, None, columns, order_by, offset, limit, isolation
+        )
+        return handle
 
     def aggregate(
         self,
@@ -315,8 +324,8 @@ class Table:
         StatementError, ReadFailedError, DeadlineError
             As for `select`.
         """
-        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
-        answer: Answer = self._wait(build, params, timeout_s)
+        options = aggregates, copied(group_by), having, copied(order_by), offset, limit, isolation
+        answer: Answer = self._wait(timeout_s, params, _aggregate, where, *options)
         return answer
 
     def aggregate_nowait(
@@ -333,8 +342,11 @@ class Table:
         **aggregates: AggregateCall,
     ) -> ReadHandle[Answer]:
         """Like `aggregate`, but return a handle."""
-        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
-        return self._read(build, params)
+        options = aggregates, group_by, having, order_by, offset, limit, isolation
+        handle: ReadHandle[Answer] = submit_once(
+            self._desk, self.name, params, _aggregate, where, None, *options
+        )
+        return handle
 
     def count(
         self,
@@ -345,14 +357,15 @@ class Table:
         timeout_s: float | None = None,
     ) -> int:
         """Return the number of rows that match a predicate. Arguments are as for `select`."""
-        count: int = self._wait(partial(_count, where, isolation), params, timeout_s)
+        count: int = self._wait(timeout_s, params, _count, where, isolation)
         return count
 
     def count_nowait(
         self, where: Where = None, params: Params = (), *, isolation: Isolation = "sequential"
     ) -> ReadHandle[int]:
         """Like `count`, but return a handle."""
-        return self._read(partial(_count, where, isolation), params)
+        handle: ReadHandle[int] = submit_once(self._desk, self.name, params, _count, where, None, isolation)
+        return handle
 
     def explain(
         self,
@@ -364,7 +377,8 @@ class Table:
     ) -> tuple[Explanation, ...]:
         """Return each storage process's plan for a `select`, without executing it.
 
-        To explain another statement, prepare it: ``table.prepare_update(...).explain(params)``.
+        Print the result for a readable plan. To explain another statement, prepare it:
+        ``table.prepare_update(...).explain(params)``.
         """
         return self.prepare_select(columns, where).explain(params, timeout_s=timeout_s)
 
@@ -381,7 +395,8 @@ class Table:
         isolation: Isolation = "sequential",
     ) -> PreparedRead:
         """Return a `PreparedStatement` for a `select` whose parameters are supplied later."""
-        select = _builder(_select, columns, where, distinct, order_by, offset, limit, isolation)
+        build = _distinct if distinct else _select
+        select = builder(build, where, None, columns, order_by, offset, limit, isolation)
         return PreparedStatement(self._desk, self.name, select)
 
     def prepare_aggregate(
@@ -397,54 +412,52 @@ class Table:
         **aggregates: AggregateCall,
     ) -> PreparedRead:
         """Return a `PreparedStatement` for an `aggregate` whose parameters are supplied later."""
-        build = _builder(_aggregate, where, aggregates, group_by, having, order_by, offset, limit, isolation)
+        build = builder(
+            _aggregate, where, None, aggregates, group_by, having, order_by, offset, limit, isolation
+        )
         return PreparedStatement(self._desk, self.name, build)
 
     def prepare_update(self, where: Where, set: SetList, *, returning: Returning = None) -> PreparedWrite:
         """Return a `PreparedStatement` for an `update` whose parameters are supplied later."""
-        return PreparedStatement(self._desk, self.name, _builder(_update, where, set, returning))
+        return PreparedStatement(self._desk, self.name, builder(_update, where, set, returning))
 
     def prepare_delete(self, where: Where, *, returning: Returning = None) -> PreparedWrite:
         """Return a `PreparedStatement` for a `delete` whose parameters are supplied later."""
-        return PreparedStatement(self._desk, self.name, _builder(_delete, where, returning))
+        return PreparedStatement(self._desk, self.name, builder(_delete, where, None, returning))
 
     def __repr__(self) -> str:
         return f"<table {self.name!r}>"
 
     def _load(self, kind: Kind, rows: object, nan_is_null: bool | None, returning: Returning) -> WriteHandle:
-        self._desk.check_usable()
         try:
-            schema = self.schema
-            returned = returning_of(returning, schema, is_delete=False)
-            intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+            return submit_rows(self._desk, kind, self.name, rows, nan_is_null, returning)
         except SCHEMA_ERRORS:
             self._desk.recheck_catalog()
             raise
-        bytes_max = self._desk.home.backend.request_bytes_max
-        requests = list(load_requests(kind, schema, intake, returned, bytes_max))
-        agains = [
-            partial(load_again, kind, self.name, intake.definitions, request.parameters, returned)
-            for request in requests
-        ]
-        flights = self._desk.send(requests, agains)
-        handle = WriteHandle(self._desk.home, schema, bind_returning(returned, schema), flights)
-        return self._desk.hand_out([handle])[0]
 
-    def _wait(self, build: Build, params: Params, timeout_s: float | None) -> Any:
+    def _wait(
+        self,
+        timeout_s: float | None,
+        params: Params,
+        build: Callable[..., Statement],
+        where: Where,
+        *options: Any,
+    ) -> Any:
         """Run a read; if it does not fit the cached schema, retry once with the current one."""
+        read = (self._desk, self.name, params, build, where, None, *options)
         known = self._desk.backend.catalog().get(self.name)
         try:
-            handle = self._read(build, params)
+            handle = submit_once(*read)
         except SCHEMA_ERRORS:
             if not self._has_changed(known, timeout_s):
                 raise
-            handle = self._read(build, params)
+            handle = submit_once(*read)
         began_s = time.monotonic()
         try:
             return handle.only_result(timeout_s)
         except ReadInterruptedError:
             left_s = (self._desk.timeout_s if timeout_s is None else timeout_s) - (time.monotonic() - began_s)
-            return self._read(build, params).only_result(max(0.0, left_s))
+            return submit_once(*read).only_result(max(0.0, left_s))
 
     def _has_changed(self, known: TableSchema | None, timeout_s: float | None) -> bool:
         desk = self._desk
@@ -454,24 +467,8 @@ class Table:
             refresh.result(min(RECHECK_S, desk.timeout_s if timeout_s is None else timeout_s))
         return desk.backend.catalog().get(self.name) != known
 
-    def _write(self, build: Build, params: Params) -> WriteHandle:
-        handle: WriteHandle = submit_once(self._desk, self.name, build, params)
-        return handle
 
-    def _read(self, build: Build, params: Params) -> ReadHandle[Any]:
-        handle: ReadHandle[Any] = submit_once(self._desk, self.name, build, params)
-        return handle
-
-
-def _builder(build: Callable[..., Statement], *arguments: object) -> Build:
-    """Copy a call's collections, since they are read again if the table is recreated."""
-    return partial(build, *map(_copied, arguments))
-
-
-def _copied(argument: object) -> object:
-    if argument is None or isinstance(argument, (str, int, bytes)) or not isinstance(argument, Iterable):
-        return argument
-    return dict(argument) if isinstance(argument, Mapping) else list(argument)
+# Builders take the predicate, the assignments (None except in an update), their options and the schema.
 
 
 def _update(where: Where, assignments: SetList, returning: Returning, schema: TableSchema) -> Statement:
@@ -479,29 +476,40 @@ def _update(where: Where, assignments: SetList, returning: Returning, schema: Ta
     return Statement(update_template(where, assignments, returned, schema.column_names))
 
 
-def _delete(where: Where, returning: Returning, schema: TableSchema) -> Statement:
+def _delete(where: Where, _: None, returning: Returning, schema: TableSchema) -> Statement:
     returned = returning_of(returning, schema, is_delete=True)
     return Statement(delete_template(where, returned, schema.column_names))
 
 
-def _count(where: Where, isolation: Isolation, schema: TableSchema) -> Statement:
+def _count(where: Where, _: None, isolation: Isolation, schema: TableSchema) -> Statement:
     template = aggregate_template(where, {"count": AggregateCall("count", None)}, None, schema.column_names)
     return Statement(_isolated(template, isolation), count_answer)
 
 
-def _select(
-    columns: Columns,
+def _distinct(
     where: Where,
-    distinct: bool,
+    _: None,
+    columns: Columns,
     order_by: OrderBy,
     offset: int,
     limit: int | None,
     isolation: Isolation,
     schema: TableSchema,
 ) -> Statement:
-    if distinct:
-        template = _isolated(distinct_template(columns, where, schema), isolation)
-        return _groups(template, None, order_by, offset, limit, schema)
+    template = _isolated(distinct_template(columns, where, schema), isolation)
+    return _groups(template, None, order_by, offset, limit, schema)
+
+
+def _select(
+    where: Where,
+    _: None,
+    columns: Columns,
+    order_by: OrderBy,
+    offset: int,
+    limit: int | None,
+    isolation: Isolation,
+    schema: TableSchema,
+) -> Statement:
     wanted = limit_of(limit, offset)
     names = schema.column_names
     template = _isolated(read_template(columns, where, names), isolation)
@@ -516,6 +524,7 @@ def _select(
 
 def _aggregate(
     where: Where,
+    _: None,
     aggregates: Mapping[str, AggregateCall],
     group_by: Columns,
     having: Where,

@@ -7,21 +7,24 @@ nothing is applied, and the whole transaction is rebound and resent once.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Hashable, Sequence
+from collections.abc import Callable, Sequence
+from dataclasses import dataclass
 from types import TracebackType
 from typing import Any, Self, TypeVar
 
 from crescando.client.binder.sizes import checked_size
-from crescando.client.execution.dispatcher import Again, Catalog, Desk, Flight
+from crescando.client.execution.backend import Flight
+from crescando.client.execution.dispatcher import Catalog, Desk, Source
 from crescando.client.execution.handles import TransactionHandle, WriteHandle
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.table import Table
 from crescando.engine.statement.ranges import merge_neighbours, unite
-from crescando.engine.statement.shape import STEPS_MAX, Column, Kind
+from crescando.engine.statement.shape import STEPS_MAX, Column, Kind, Row
 from crescando.errors import RefusedError, StatementError
 from crescando.protocol.requests import Request, Step, WriteOutcome
+from crescando.schema import TableSchema
 
 V = TypeVar("V")
 
@@ -44,7 +47,9 @@ class Draft(Desk):
         super().__init__(home.backend, home.timeout_s)
         self._home = home
         self._requests: list[Request] = []
-        self._agains: list[Again] = []
+        self.statements = home.statements
+        self._sources: list[Source] = []
+        self._inputs: list[Any] = []
         self._handles: list[WriteHandle] = []
         self._flight: Flight | None = None
         self._ended = ""
@@ -86,6 +91,7 @@ class Draft(Desk):
     def take_handles(self) -> list[WriteHandle]:
         """Hand over the writes' handles, which refer to this draft in a cycle that is never collected."""
         handles, self._handles = self._handles, []
+        self._requests, self._sources, self._inputs = [], [], []
         if self._flight is None:
             for handle in handles:
                 handle._mark_read()  # The caller sees the exception that ended the block.
@@ -103,11 +109,9 @@ class Draft(Desk):
         if self._ended:
             raise StatementError("the transaction's block has ended; begin another one")
 
-    def statement(self, key: Hashable, build: Callable[[], V]) -> V:
-        """Give what the session's desk remembers."""
-        return self._home.statement(key, build)
-
-    def send(self, requests: Sequence[Request], agains: Sequence[Again]) -> tuple[StepFlight, ...]:
+    def send(
+        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
+    ) -> tuple[StepFlight, ...]:
         """Keep writes for the end of the block.
 
         Raises
@@ -131,38 +135,50 @@ class Draft(Desk):
                 "use begin_load() for more"
             )
         self._requests += requests
-        self._agains += agains
+        self._sources += sources
+        self._inputs += inputs
         return tuple(StepFlight(self, first + place) for place in range(len(requests)))
 
-    def send_one(self, request: Request, again: Again) -> Flight:
+    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
         """Note one write."""
-        return self.send((request,), (again,))[0]
+        return self.send((request,), (source,), (inputs,))[0]
 
-    def hand_out(self, handles: list[V]) -> list[V]:
-        """Remember the handles of writes."""
-        self._handles += [handle for handle in handles if isinstance(handle, WriteHandle)]
-        return handles
+    def hand_out(self, handle: V) -> V:
+        """Record the handle of a write."""
+        if isinstance(handle, WriteHandle):
+            self._handles.append(handle)
+        return handle
 
     def submit(self) -> None:
         """Send everything as one operation; nothing if there is nothing."""
         self.check_usable()
-        requests, agains = tuple(self._requests), tuple(self._agains)
         self._ended = _EMPTY
-        if requests:
+        if self._requests:
             self._ended = "submitting the transaction failed"
-
-            def again(catalog: Catalog) -> Request:
-                return together([each(catalog) for each in agains])
-
-            whole = checked_size(together(requests), self._home.backend.request_bytes_max)
-            (self._flight,) = self._home.send([whole], [again])
+            whole = checked_size(together(self._requests), self._home.backend.request_bytes_max)
+            self._flight = self._home.send_one(whole, _Writes(self._sources), self._inputs)
 
     def abandon(self, reason: str) -> None:
         """Send nothing."""
         self._ended = reason
 
 
-class StepFlight(Flight):
+@dataclass(frozen=True, slots=True)
+class _Writes:
+    """The `Source` of a transaction."""
+
+    sources: Sequence[Source]
+
+    @property
+    def schemas(self) -> list[TableSchema]:
+        return [schema for source in self.sources for schema in source.schemas]
+
+    def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
+        writes = zip(self.sources, inputs, strict=True)
+        return together([source.rebind(each, catalog)[0] for source, each in writes]), None
+
+
+class StepFlight:
     """One write of a transaction, on its way with the others."""
 
     __slots__ = ("_draft", "_step")
@@ -274,5 +290,7 @@ def together(requests: Sequence[Request]) -> Request:
 
 
 def _rows_of(request: Request) -> int:
+    if type(request.parameters) is Row:
+        return 1
     brings = request.shape.kind in (Kind.INSERT, Kind.UPSERT)
     return len(request.parameters[0]) if brings and isinstance(request.parameters[0], Column) else 0

@@ -15,9 +15,9 @@ from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
 from functools import partial
+from itertools import groupby
 from typing import Any, Protocol, TypeVar, cast
 
-from crescando.client.futures.batch import Batch, Failed
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
@@ -39,7 +39,7 @@ from crescando.protocol.messages import AskPinned, Explain, ReadReplica
 from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
 from crescando.protocol.requests import Explanation, LoadBegin, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
-from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, Waiting, n_requests
+from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, n_requests
 from crescando.routing.control import (
     AbortLoad,
     BeginLoad,
@@ -105,7 +105,8 @@ class LoopBackend:
         self._callbacks: dict[int, _Done] = {}
         self._asked: set[Future[Any]] = set()
         """What is waited for beside operations."""
-        self._next_token = 0
+        self._next_token = self._last_taken = 0
+        self._is_pipelining = False
         self._tables: dict[str, TableSchema] = {}
         self._closed = ""
         loop.call(self._pump.start)
@@ -131,23 +132,26 @@ class LoopBackend:
         """Submit one operation; see `Backend.submit`."""
         if self.read_refusal and request.isolation != "sequential":
             raise PluginError(self.read_refusal)
-        here = _get_running_loop()
+        here, queue = _get_running_loop(), self._submitted
         with self._loop.lock:
             # Under the lock, so that what is taken here is seen by whoever ends the session.
             if self._closed:
                 raise ClosedError(self._closed)
             token = pending.number = self._next_token = self._next_token + 1
-            self._operations.add(token, pending)
-            is_first = self._submitted.add((token, request), here)
-        if is_first:
-            self._submitted.see_to_it(here)
+            holds = here is None and (self._is_pipelining or self._operations) and request.load is None
+            self._operations[token] = pending
+            is_first = queue.hold((token, request)) if holds else queue.add((token, request), here)
+        if is_first and holds:
+            queue.linger()
+        elif is_first:
+            queue.see_to_it(here)
 
     def make_room(self) -> None:
         """Let a thread wait that is far ahead of the loop; see `Backend.make_room`."""
         if _get_running_loop() is None:
             self._submitted.make_room()
 
-    def submit_batch(self, requests: Sequence[Request], failed: Failed) -> Batch:
+    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
         """Submit operations in order; see `Backend.submit_batch`."""
         if self.read_refusal and any(request.isolation != "sequential" for request in requests):
             raise PluginError(self.read_refusal)
@@ -155,35 +159,27 @@ class LoopBackend:
             if self._closed:
                 raise ClosedError(self._closed)
             tokens = range(self._next_token + 1, self._next_token + 1 + len(requests))
-            batch = Batch(tokens.start, len(requests), failed)
             self._next_token += len(requests)
-            self._operations.add_batch(tokens, batch)
+            operations = self._operations
+            for token, pending in enumerate(pendings, tokens.start):
+                pending.number = token
+                operations[token] = pending
             is_first = self._submitted.add(Asked(tokens, requests), None)
         if is_first:
             self._submitted.see_to_it(None)
-        return batch
 
-    def hurry(self) -> None:
-        """Have what was submitted set off now; see `Backend.hurry`."""
-        self._submitted.hurry()
+    def hurry(self, number: int = 0) -> None:
+        """Send queued operations now; see `Backend.hurry`."""
+        if not 0 < number <= self._last_taken or _get_running_loop() is not None:
+            self._submitted.hurry()
 
-    def _take(self, submitted: deque[Waiting | Asked]) -> None:
-        alone: list[Waiting] = []
-        for asked in submitted:
-            if isinstance(asked, Asked):
-                self._request_each(alone)
+    def _take(self, submitted: deque[Any]) -> None:
+        self._is_pipelining = len(submitted) > 1
+        for kind, entries in groupby(submitted, type):
+            for asked in entries if kind is Asked else (Asked(*zip(*entries, strict=True)),):
+                self._last_taken = asked.tokens[-1]
                 self._request(asked)
-            else:
-                alone.append(asked)
-        self._request_each(alone)
         self._pump.need_turn()
-
-    def _request_each(self, alone: list[Waiting]) -> None:
-        """Ask for what came alone, one behind the other, as for what came together; nothing is left."""
-        if alone:
-            tokens, requests = zip(*alone, strict=True)
-            self._request(Asked(tokens, requests))
-            alone.clear()
 
     def _request(self, asked: Asked) -> None:
         self.core.request_together(asked)
@@ -576,7 +572,8 @@ class LoopBackend:
             else:
                 told += self._complete(each)
         # Whoever is woken by one finds all of them known, and need not wait again.
-        Pending.tell_all(told)
+        if told:
+            Pending.tell_all(told)
 
     def _complete(self, completion: Completion) -> list[Pending]:
         """Take what is told of one operation, or of what else was asked; gives whom to tell of."""
@@ -601,7 +598,8 @@ class LoopBackend:
 
     def _fail_all(self, error: Exception) -> None:
         with self._loop.lock:
-            left, asked = self._operations.take_all(), list(self._asked)
+            left, asked = self._operations, list(self._asked)
+            self._operations = Unsettled()
         left.fail_all(error)
         for future in asked:
             fail(future, error)

@@ -4,7 +4,8 @@ Rules of the file: the loop is woken once for all that waits, and takes it in th
 submission, so much in each of its turns that one client's million do not hold up what others
 do in the loop. What the tasks of an event loop submit in one turn waits for its end, so that
 the operations of a thousand tasks make one batch: each batch costs a message to the
-routers and a scan. A thread that is about to block waits for no turn's end.
+routers and a scan. Likewise, a pipelining thread's operations are held while it keeps submitting.
+A thread that is about to block on a held operation releases them all.
 
 The operations of a session that have no outcome yet, and what becomes of them.
 
@@ -15,100 +16,47 @@ himself: each operation is settled by the one who has taken it, once.
 
 from __future__ import annotations
 
-from asyncio import AbstractEventLoop
+from asyncio import AbstractEventLoop, TimerHandle
 from collections import deque
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from itertools import repeat
 from threading import Lock
-from typing import Any, Generic, TypeVar
+from typing import Generic, TypeVar
 
-from crescando.client.futures.batch import Batch, spans_of
 from crescando.client.futures.pending import Pending
-from crescando.client.futures.promise import Promise
 from crescando.errors import ClosedError
 from crescando.roles.client.tracking.records import Executed
 from crescando.runtime.loop import LoopThread
 
 
-class Unsettled:
-    """What has no outcome, by number."""
+class Unsettled(dict[int, Pending]):
+    """The operations without an outcome, by number."""
 
-    def __init__(self) -> None:
-        self._by_number: dict[int, Pending | Batch] = {}
-        """Of a batch, the batch for each of its operations."""
-
-    def __len__(self) -> int:
-        return len(self._by_number)
-
-    def __contains__(self, token: int) -> bool:
-        return token in self._by_number
-
-    def add(self, token: int, pending: Pending) -> None:
-        """Take an operation."""
-        self._by_number[token] = pending
-
-    def add_batch(self, tokens: range, batch: Batch) -> None:
-        """Take operations that were submitted together."""
-        self._by_number.update(dict.fromkeys(tokens, batch))
-
-    def oldest(self) -> Promise[Any] | None:
-        """Give the outcome of the first operation, to be waited for."""
-        # In one call that makes no objects: the collector, or another thread, would change them meanwhile.
-        oldest = self._by_number.get(token := min(self._by_number, default=0))
-        return oldest.pending(token - oldest.first) if isinstance(oldest, Batch) else oldest
+    def oldest(self) -> Pending | None:
+        """Return the first operation."""
+        # One call that allocates nothing, so that no other thread changes the dict meanwhile.
+        return self.get(min(self, default=0))
 
     def settle(self, executed: Executed) -> list[Pending]:
-        """Keep what operations ended with; gives those of whom somebody is to be told."""
-        told: list[Pending] = []
-        tokens, outcomes = executed.tokens, executed.outcomes
-        taken = list(map(self._by_number.pop, tokens, repeat(None)))
-        for start, stop in spans_of(tokens, taken):
-            operation = taken[start]
-            if isinstance(operation, Batch):
-                told += operation.settle(tokens[start:stop], outcomes[start:stop])
-            elif operation is not None:
-                alone: list[Any] = taken[start:stop]
-                Pending.keep_all(alone, outcomes[start:stop])
-                told += alone
-        return told
+        """Store outcomes, and return the operations that have waiters to notify."""
+        return Pending.keep_all(map(self.pop, executed.tokens, repeat(None)), executed.outcomes)
 
     def settle_stable(self, tokens: Sequence[int]) -> None:
-        """Note that operations are stable."""
-        batch = self._by_number.get(tokens[0])
-        if isinstance(tokens, range) and isinstance(batch, Batch) and tokens[-1] < batch.first + len(batch):
-            # That some of them have their outcome does not matter.
-            batch.settle_stable(tokens)
-            return
-        found = list(map(self._by_number.get, tokens))
-        for start, stop in spans_of(tokens, found):
-            operation = found[start]
-            if isinstance(operation, Batch):
-                operation.settle_stable(tokens[start:stop])
-            else:
-                for each in found[start:stop]:
-                    if isinstance(each, Pending):
-                        each.settle_stable()
+        """Mark operations as stable."""
+        Pending.stabilise_all(map(self.get, tokens))
 
     def fail(self, token: int, error: Exception) -> list[Pending]:
-        """Note what an operation failed with; gives it if somebody is to be told."""
-        operation = self._by_number.pop(token, None)
+        """Store an operation's error, and return the operation unless it was already settled."""
+        operation = self.pop(token, None)
         if operation is None:
             return []
-        if isinstance(operation, Batch):
-            return operation.fail(token, error)
         operation.fail(error)
         return [operation]
 
-    def take_all(self) -> Unsettled:
-        """Take away all that is left, under the lock of the loop."""
-        left = Unsettled()
-        left._by_number, self._by_number = self._by_number, left._by_number
-        return left
-
     def fail_all(self, error: Exception) -> None:
-        """Note what everything failed with, and tell whoever waits."""
-        for token in list(self._by_number):
+        """Fail every operation and notify its waiters."""
+        for token in list(self):
             # The loop may still take some.
             for pending in self.fail(token, error):
                 pending.tell()
@@ -124,6 +72,9 @@ AHEAD = 1 << 14
 
 TURN_MAX_S = 0.02
 """Longest wait for the end of a caller's event loop iteration; a notebook cell is one long iteration."""
+
+LINGER_S, BURST = 0.002, 8
+"""Held operations are sent once fewer than `BURST` arrive in `LINGER_S`, or after `TURN_MAX_S`."""
 
 LOOK_S = 0.1
 """So often whoever waits for the loop looks whether it has ended."""
@@ -161,7 +112,8 @@ class Submitted(Generic[E]):
         self._count = count
         self._waiting: deque[E] = deque()
         self._n_added = self._n_taken = 0
-        self._is_handed_over = self._has_timer = False
+        self._is_handed_over = self._has_timer = self._is_lingering = False
+        self._linger: TimerHandle | None = None
         self._turn: AbstractEventLoop | None = None
         """The event loop whose turn's end hands over what waits."""
 
@@ -181,6 +133,35 @@ class Submitted(Generic[E]):
         # Of two event loops the one whose turn ends first serves both.
         self._is_handed_over, self._turn = here is None, here
         return True
+
+    def hold(self, entry: E) -> bool:
+        """Queue one operation, under the lock, expecting more; return whether to call `linger`."""
+        self._waiting.append(entry)
+        self._n_added += 1
+        return not (self._is_lingering or self._is_handed_over)
+
+    def linger(self) -> None:
+        """Send the held operations when their burst ends."""
+        self._is_lingering = True
+        try:
+            self._loop.hand_over(self._start_lingering)
+        except BaseException:
+            self._is_lingering = False
+            raise
+
+    def _start_lingering(self, until_s: float | None = None) -> None:
+        if self._linger is None:
+            loop = self._loop.loop
+            until_s = until_s or loop.time() + TURN_MAX_S
+            self._linger = loop.call_later(LINGER_S, self._on_lingered, self._n_added, until_s)
+
+    def _on_lingered(self, n_before: int, until_s: float) -> None:
+        self._linger = None
+        is_growing = n_before + BURST <= self._n_added < self._n_taken + self._at_once
+        if is_growing and self._loop.loop.time() < until_s:
+            self._start_lingering(until_s)
+        else:
+            self._take_some()
 
     def see_to_it(self, here: AbstractEventLoop | None) -> None:
         """See to it that what waits is taken; with what `add` was given.
@@ -222,8 +203,8 @@ class Submitted(Generic[E]):
                 pass
 
     def hurry(self) -> None:
-        """Wait for no turn's end any more."""
-        if self._turn is None:
+        """Send what is queued without further delay."""
+        if self._turn is None and (self._is_handed_over or not self._waiting):
             return
         with self._loop.lock:
             self._turn = None
@@ -258,6 +239,10 @@ class Submitted(Generic[E]):
         with self._loop.lock:
             some = self._first()
             self._is_handed_over = is_more = bool(self._waiting)
+            self._is_lingering = False
+        if self._linger is not None:
+            self._linger.cancel()
+            self._linger = None
         # Before anything can fail.
         if is_more:
             self._soon(self._take_some)

@@ -14,11 +14,10 @@ from typing import Any, Literal, overload
 import msgspec
 
 from crescando.engine.base import Explained
-from crescando.engine.expressions.aggregate import States
-from crescando.engine.statement.shape import Column, Shape
+from crescando.engine.statement.shape import Shape
 from crescando.engine.write_results import Count
 from crescando.errors import ReadLostError
-from crescando.protocol.result_block import Block, Piece
+from crescando.protocol.result_block import Block, GroupBlock, Piece
 from crescando.schema import TableSchema
 from crescando.types import KeyRange, LoadId, Position, ProcessId, Scope
 
@@ -28,6 +27,8 @@ __all__ = [
     "Alike",
     "Block",
     "Explanation",
+    "Explanations",
+    "GroupBlock",
     "Groups",
     "Isolation",
     "LoadBegin",
@@ -48,17 +49,6 @@ __all__ = [
 Isolation = Literal["sequential", "snapshot", "basic"]
 """How a read is placed: *sequential* in its session's order; *snapshot* at the lead router's position;
 *basic* wherever each of its owners is, behind what the session has seen."""
-
-
-@dataclass(frozen=True, slots=True)
-class Groups:
-    """The groups that one storage process answered for one scope of a read."""
-
-    scope: Scope
-    n_groups: int
-    keys: tuple[Column, ...]
-    states: tuple[States, ...]
-    """One per aggregate; merged by `engine.expressions.grouping`."""
 
 
 class ReadOutcome:
@@ -90,7 +80,7 @@ class ReadOutcome:
     @property
     def latest(self) -> Position:
         """The highest position that shows in it."""
-        return max([self.position, *(place for _, place in self.places)])
+        return max(self.position, *(at for _, at in self.places)) if self.places else self.position
 
 
 class ReadInParts(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
@@ -109,6 +99,20 @@ class ReadAtOnce(ReadOutcome, Piece, frozen=True, gc=False):
 
     @property
     def pieces(self) -> tuple[Piece, ...]:
+        """Itself."""
+        return (self,)
+
+
+class Groups(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
+    """The groups of read `index` in `block`, for one scope; also the outcome of a read with one scope."""
+
+    scope: Scope
+    block: GroupBlock
+    index: int
+    position: Position
+
+    @property
+    def groups(self) -> tuple[Groups, ...]:
         """Itself."""
         return (self,)
 
@@ -182,6 +186,15 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
             f"{self.queued:,} queued; result expected in {1000.0 * self.expected_s:.1f} ms",
         ]
         return "\n".join(lines)
+
+
+class Explanations(tuple[Explanation, ...]):
+    """The plans of all storage processes. It prints one plan after another."""
+
+    __slots__ = ()
+
+    def __repr__(self) -> str:
+        return "\n".join(map(str, self)) or "no storage process is reachable"
 
 
 class StagedChunk(msgspec.Struct, frozen=True, gc=False):
@@ -279,7 +292,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """One data operation, or the writes of one transaction, ready to be submitted."""
 
     shape: Shape
-    parameters: tuple[Any, ...]
+    parameters: Any
+    """A tuple of constants or columns, or one `Row`."""
     ranges: tuple[KeyRange, ...]
     """Disjoint, ascending ring ranges that the operation can touch; never empty."""
     isolation: Isolation = "sequential"

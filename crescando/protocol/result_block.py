@@ -7,14 +7,17 @@ a stretch of rows at a time, whoever they are for.
 
 from __future__ import annotations
 
+from itertools import pairwise
 from typing import Any
 
 import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.expressions.python_values import python_values
+from crescando.engine.base import Partials
+from crescando.engine.expressions.python_values import TEMPORAL, python_value, python_values
 from crescando.engine.statement.shape import Column
+from crescando.schema import DECIMALS, DataType
 from crescando.types import Scope
 
 ROWS_TOGETHER = 1 << 12
@@ -28,6 +31,9 @@ FEW_ROWS = 64
 """So few are looked up one by one."""
 
 Row = tuple[Any, ...]
+
+_TEXTUAL = frozenset({DataType.STRING, DataType.BYTES})
+_CONVERTED = frozenset({*TEMPORAL, *DECIMALS})
 
 
 class Block:
@@ -50,7 +56,7 @@ class Block:
         """What the codes of each textual column stand for."""
 
     def __len__(self) -> int:
-        return len(self.columns[0]) if self.columns else 0
+        return len(self.columns[0].values) if self.columns else 0
 
     def slice(self, start: int, stop: int) -> tuple[Column, ...]:
         """Give the columns of some rows."""
@@ -86,7 +92,7 @@ class Block:
     def _rows(self, start: int, stop: int) -> list[Row]:
         columns = self.slice(start, stop)
         if stop - start < FEW_ROWS:
-            return list(zip(*map(python_values, columns), strict=True))
+            return list(zip(*map(_few_values, columns), strict=True))
         texts = self._texts
         if not texts:
             texts = self._texts = [_texts_of(column) for column in self.columns]
@@ -95,6 +101,38 @@ class Block:
             for column, known in zip(columns, texts, strict=True)
         ]
         return list(zip(*values, strict=True))
+
+
+class GroupBlock:
+    """The partial aggregates of several reads."""
+
+    __slots__ = ("_counts", "partials")
+
+    def __init__(self, partials: Partials) -> None:
+        self.partials = partials
+        self._counts: list[int] = []
+
+    def count(self, index: int) -> int:
+        """Return the result of read `index`, if the only aggregate is a count without GROUP BY."""
+        if not self._counts:
+            (states,), offsets = self.partials.states, self.partials.offsets.tolist()
+            counts = [0] * offsets[-1]
+            for group, count in zip(states.group.tolist(), states.digit.tolist(), strict=True):
+                counts[group] += count
+            self._counts = [sum(counts[start:stop]) for start, stop in pairwise(offsets)]
+        return self._counts[index]
+
+
+def _few_values(column: Column) -> list[Any]:
+    """Like `python_values`, without its fixed cost per column."""
+    kind, values = column.type, column.values.tolist()
+    if column.valid is not None:
+        values = [each if valid else None for each, valid in zip(values, column.valid.tolist(), strict=True)]
+    if kind in _TEXTUAL:
+        texts = column.texts
+        strings: Any = texts if len(values) < 4 else texts.to_list()
+        return [None if code is None else strings[code] for code in values]
+    return [python_value(kind, each) for each in values] if kind in _CONVERTED else values
 
 
 def _texts_of(column: Column) -> NDArray[np.object_]:

@@ -14,7 +14,6 @@ from functools import partial
 from itertools import pairwise
 from typing import Any
 
-from crescando.client.futures.batch import Batch, Failed
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.engine.base import Results
@@ -41,6 +40,7 @@ from crescando.protocol.requests import (
     Step,
     WriteOutcome,
 )
+from crescando.roles.client.tracking.reassembly import contents_of
 from crescando.schema import TableSchema
 from crescando.types import RING_MAX, KeyRange, Position, ProcessId, position
 from tests.engine.reports import reports
@@ -112,20 +112,17 @@ class EngineBackend:
     def make_room(self) -> None:
         """Nothing waits."""
 
-    def submit_batch(self, requests: Sequence[Request], failed: Failed) -> Batch:
+    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
         self._check()
-        batch = Batch(self._number + 1, len(requests), failed)
-        self._number += len(requests)
-        for place, request in enumerate(requests):
-            pending = batch.pending(place)
-            pending.add_done_callback(partial(_learn, batch))
+        for pending in pendings:
+            pending.number = self._number = self._number + 1
+        for request, pending in zip(requests, pendings, strict=True):
             self._send(request, pending)
-        return batch
 
     def call_later(self, seconds, callback):
         """This backend has no clock; unread failures are logged on close."""
 
-    def hurry(self) -> None:
+    def hurry(self, number=0) -> None:
         """Nothing waits."""
 
     def _check(self) -> None:
@@ -248,15 +245,6 @@ class EngineBackend:
         _settle(pending.outcome, lambda: _outcome(steps[0][0], at, results))
 
 
-def _learn(batch: Batch, pending: Pending) -> None:
-    """Let a batch know what one of its operations, for which somebody may wait already, has ended with."""
-    error = pending.exception()
-    if error is None:
-        batch.settle((pending.number,), (pending.result(),))
-    else:
-        batch.fail(pending.number, error)
-
-
 def _settle(future: Future[Any] | Promise[Any], task: Callable[[], Any]) -> None:
     try:
         future.set_result(task())
@@ -282,11 +270,7 @@ def _outcome(shape: Shape, at: Position, results: Sequence[Results]) -> Any:
 
 
 def _groups(result: Results) -> list[Groups]:
-    return [
-        Groups(partials.scopes[scope], *partials.of_read(index))
-        for partials in result.partials
-        for index, scope in enumerate(partials.scope.tolist())
-    ]
+    return [groups for partials in result.partials for groups in contents_of(partials)]
 
 
 def _pieces(result: Results) -> list[Piece]:

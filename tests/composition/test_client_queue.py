@@ -5,11 +5,12 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from crescando.composition.client_queue import Submitted
+from crescando.composition.client_queue import BURST, TURN_MAX_S, Submitted
 from crescando.errors import ClosedError
 
 
@@ -20,6 +21,16 @@ class Turns:
         self.lock = threading.Lock()
         self.due: deque[Callable[[], object]] = deque()
         self.is_stopped = False
+        self.now_s = 0.0
+        self.loop = SimpleNamespace(time=lambda: self.now_s, call_later=self._call_later)
+
+    def _call_later(self, delay_s, callback, *arguments):
+        def fire():
+            self.now_s += delay_s
+            callback(*arguments)
+
+        self.due.append(fire)
+        return SimpleNamespace(cancel=lambda: self.due.remove(fire))
 
     def hand_over(self, callback: Callable[[], object]) -> None:
         self.due.append(callback)
@@ -134,6 +145,28 @@ def test_an_entry_counts_as_what_it_stands_for() -> None:
 
     assert taken == [[range(4), range(9)], [range(1), range(10)], [range(2)]]
     assert told == [26]
+
+
+@pytest.mark.parametrize("end", ["pause", "wait", "deadline"])
+def test_a_burst_is_taken_as_one_batch(end: str) -> None:
+    turns: Any = Turns()
+    taken: list[int] = []
+    submitted: Submitted[int] = Submitted(turns, lambda some: taken.append(len(some)), lambda _: 1)
+    for _ in range(2):
+        n, began_s = 0, turns.now_s
+        while not taken and n < BURST * (100 if end == "deadline" else 3):
+            if submitted.hold(n := n + 1):
+                submitted.linger()
+            if n % BURST == 0:
+                turns.turn()
+        if end == "wait":
+            submitted.hurry()
+            turns.due.pop()()
+        else:
+            turns.turn()
+        assert taken.pop() == n >= 3 * BURST
+        assert turns.now_s - began_s < 2 * TURN_MAX_S
+        assert not turns.due
 
 
 def make_room_aside(submitted: Submitted[int]) -> threading.Thread:

@@ -7,7 +7,6 @@ from typing import Any
 
 import pytest
 
-from crescando.client.futures.batch import Batch
 from crescando.client.futures.pending import Pending
 from crescando.composition.client_queue import Unsettled
 from crescando.errors import OperationError
@@ -20,20 +19,11 @@ GONE = OperationError("nobody knows")
 
 
 def submitted(rng: random.Random) -> tuple[Unsettled, dict[int, Pending]]:
-    """Give operations, alone and in batches, each with something to wait for."""
-    operations, waiting = Unsettled(), {}
-    token = 1
-    while token < 40:
-        n = rng.choice((1, 1, 3, 9))
-        if n == 1:
-            waiting[token] = Pending(number=token)
-            operations.add(token, waiting[token])
-        else:
-            batch = Batch(token, n, lambda batch, place: None)
-            operations.add_batch(range(token, token + n), batch)
-            waiting |= {token + place: batch.pending(place) for place in range(n)}
-        token += n
-    return operations, waiting
+    """Return operations that each have a waiter."""
+    waiting = {token: Pending(number=token) for token in range(1, rng.randrange(40, 50))}
+    for pending in waiting.values():
+        pending.add_done_callback(lambda _: None)
+    return Unsettled(waiting), waiting
 
 
 @pytest.mark.parametrize("seed", range(scaled(20, 80)))
@@ -79,16 +69,14 @@ def test_each_is_settled_once_however_it_is_told(seed: int) -> None:
         assert (error or pending.result().position) == expected[token]
 
 
-def test_what_is_left_is_taken_away_whole_and_fails_together() -> None:
+def test_what_is_left_fails_together() -> None:
     operations, waiting = submitted(random.Random(5))
     operations.settle(Executed((1, 2), [ReadInParts(Position(7))] * 2))
-    left = operations.take_all()
-    assert (len(operations), len(left)) == (0, len(waiting) - 2)
+
+    operations.fail_all(GONE)
+
+    assert not operations
     assert operations.settle(Executed((3,), [ReadInParts(Position(8))])) == []
-
-    left.fail_all(GONE)
-
-    assert len(left) == 0
     assert [pending.exception() for pending in waiting.values()] == [None, None] + [GONE] * (len(waiting) - 2)
 
 

@@ -11,7 +11,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Any
 
-from crescando.engine.statement.partition import positions_of
+from crescando.engine.statement.partition import position_function, positions_of
 from crescando.engine.statement.ranges import key_constant, key_ranges, number_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import TableSchema
@@ -39,6 +39,20 @@ class Reach:
         is_everywhere = where is None or not _names_column(where, self._key.id)
         self.everywhere: Ranges = (FULL_RING,) if is_everywhere else ()
         self._point = None if where is None else _point_parameter(where, self._key.id)
+        self._position = position_function(schema)
+
+    def of_one(self, parameters: tuple[Any, ...]) -> Ranges:
+        """Return the ranges of one operation."""
+        point = self._point
+        if point is None:
+            return key_ranges(self._schema, self._where, parameters)
+        key = parameters[point.index]
+        if point.type is not self._key.type:
+            key = key_constant(self._key.type, number_of(point.type, key))
+        if key is None:
+            return _NOTHING
+        position = self._position(key)
+        return (KeyRange(position, position),)
 
     def ranges(self, parameters: Sequence[tuple[Any, ...]]) -> list[Ranges]:
         """Give the ranges of each operation.
@@ -53,7 +67,7 @@ class Reach:
         if self._point is not None and len(parameters) > 1:
             kind, place = self._point.type, self._point.index
             return self._points([number_of(kind, each[place]) for each in parameters])
-        return [key_ranges(self._schema, self._where, each) for each in parameters]
+        return list(map(self.of_one, parameters))
 
     def _points(self, constants: Sequence[Any]) -> list[Ranges]:
         folded = [key_constant(self._key.type, constant) for constant in constants]

@@ -8,11 +8,12 @@ of constants; the types of these are looked at when they are filled in.
 
 from __future__ import annotations
 
-from collections.abc import Hashable
+from collections.abc import Hashable, Iterable
 from dataclasses import replace
+from types import NoneType
+from typing import Any
 
 from crescando.client.binder.template import AggregateCall, Template
-from crescando.client.data.constant import Constant
 from crescando.client.expressions.expression import (
     Aliased,
     Call,
@@ -20,7 +21,9 @@ from crescando.client.expressions.expression import (
     Expr,
     Literal,
     Membership,
+    Ordering,
     Placeholder,
+    lit,
 )
 from crescando.client.expressions.parameters import Value
 
@@ -28,8 +31,68 @@ CONSTANTS_MAX = 64
 """Statements with more constants are bound each time; their forms rarely come again."""
 
 
-class TooManyConstants(Exception):  # noqa: N818  # A signal between two functions, not an error.
-    """The statement is not worth remembering."""
+KEY_LENGTH_MAX = 4096
+"""Calls with a longer string are not cached, so that the cache holds no bulk data."""
+
+_ATOMS = frozenset({str, int, NoneType})
+"""Types that are their own cache key. Booleans and floats are not, because they can equal integers."""
+
+
+class Uncacheable(Exception):  # noqa: N818  # A signal between two functions, not an error.
+    """The statement has no cache key."""
+
+
+def call_key(where: Any, assignments: Any, options: tuple[Any, ...], found: list[Value]) -> Hashable:
+    """Return the cache key of a call's arguments without parsing them, or raise `Uncacheable`.
+
+    Constants of an expression in `where` and of a dict in `assignments` are appended to `found` instead.
+    """
+    if type(where) is not str and where is not None:
+        where = _form(where, found)
+    if type(assignments) is dict:
+        assignments = dict, *[(name, _form(lit(value), found)) for name, value in assignments.items()]
+    elif assignments is not None and type(assignments) is not str:
+        raise Uncacheable
+    return where, assignments, *[each if type(each) in _ATOMS else _option_key(each) for each in options]
+
+
+def _option_key(option: Any) -> Hashable:
+    kind = type(option)
+    if kind is list or kind is tuple:
+        return tuple(option if _ATOMS.issuperset(map(type, option)) else map(_option_key, option))
+    if kind in _ATOMS:
+        return option  # type: ignore[no-any-return]
+    if kind is dict:
+        return kind, *option, *map(_option_key, option.values())
+    if kind is AggregateCall:
+        return kind, option.function, option.source or _option_key(option.term)
+    if kind is Ordering:
+        return kind, option.is_descending, option.are_nulls_first, _option_key(option.term)
+    if isinstance(option, Expr):
+        # These constants stay in the key, because they can be part of an output column's name.
+        found: list[Value] = []
+        form = _form(option, found)
+        if all(type(each) in (str, int, float, bool, NoneType) for each in found):
+            return kind, form, repr(found)
+    raise Uncacheable
+
+
+def is_short(key: Iterable[Any]) -> bool:
+    """Return whether no string in a key exceeds `KEY_LENGTH_MAX`."""
+    return all(
+        is_short(each) if type(each) is tuple else type(each) is not str or len(each) <= KEY_LENGTH_MAX
+        for each in key
+    )
+
+
+def call_without_constants(where: Any, assignments: Any) -> tuple[Any, Any]:
+    """Return the arguments with placeholders for the constants that `call_key` extracts."""
+    counter = _Counter(0)
+    if isinstance(where, Expr):
+        where = counter.placed(where)
+    if type(assignments) is dict:
+        assignments = {name: counter.placed(lit(value)) for name, value in assignments.items()}
+    return where, assignments
 
 
 def constant_key(index: int) -> str:
@@ -37,12 +100,12 @@ def constant_key(index: int) -> str:
     return f"\0{index}"
 
 
-def form_of(template: Template) -> tuple[Hashable, dict[int | str, Value]]:
-    """Give a template's form, and its constants by the placeholders that stand for them.
+def form_of(template: Template) -> tuple[Hashable, tuple[Value, ...]]:
+    """Return a template's form and its constants.
 
     Raises
     ------
-    TooManyConstants
+    Uncacheable
         If there are more than `CONSTANTS_MAX`.
     """
     found: list[Value] = []
@@ -61,43 +124,37 @@ def form_of(template: Template) -> tuple[Hashable, dict[int | str, Value]]:
         template.limit is not None and _form(template.limit, found),
         template.where is not None and _form(template.where, found),
     )
-    return form, {constant_key(index): value for index, value in enumerate(found)}
+    return form, tuple(found)
 
 
-def _form(expression: Expr, found: list[Value]) -> Hashable:
-    kind = expression.__class__
+def _form(expression: Any, found: list[Value]) -> Hashable:
+    kind: type = type(expression)
     if kind is Call:
-        assert isinstance(expression, Call)
         return (expression.op, expression.target, *[_form(arg, found) for arg in expression.args])
-    if isinstance(expression, ColumnName):
-        return (kind is ColumnName, expression.name)
-    if isinstance(expression, Literal):
+    if kind is Literal:
         found.append(expression.value)
         if len(found) > CONSTANTS_MAX:
-            raise TooManyConstants
-        return Literal
-    if isinstance(expression, Placeholder):
-        return (Placeholder, expression.key)
-    if isinstance(expression, Membership):
-        term = _form(expression.term, found)
-        listed = expression.values
+            raise Uncacheable
+        return kind
+    if isinstance(expression, ColumnName):
+        return (kind, expression.name)
+    if kind is Placeholder:
+        return (kind, expression.key)
+    if kind is Aliased:
+        return (kind, expression.name, _form(expression.term, found))
+    if kind is Membership:
+        term, listed = _form(expression.term, found), expression.values
         if isinstance(listed, Placeholder):
-            return (Membership, term, listed.key)
-        if not any(isinstance(each, Placeholder) for each in listed):
-            found.append(_constants(listed))
-            return (Membership, term)
-        raise TooManyConstants
-    assert isinstance(expression, Aliased)
-    return _form(expression.term, found)
+            return (kind, term, listed.key)
+        if Placeholder not in map(type, listed):
+            found.append(listed)
+            return (kind, term)
+    raise Uncacheable
 
 
-def _constants(listed: tuple[Constant | Placeholder, ...]) -> tuple[Constant, ...]:
-    return tuple(each for each in listed if not isinstance(each, Placeholder))
-
-
-def without_constants(template: Template) -> Template:
-    """Give the template with placeholders for its constants, numbered as `form_of` does."""
-    counter = _Counter()
+def without_constants(template: Template, first: int) -> Template:
+    """Return the template with placeholders, numbered from `first`, for the constants of `form_of`."""
+    counter = _Counter(first)
     return replace(
         template,
         outputs=tuple((name, counter.placed(term)) for name, term in template.outputs),
@@ -115,8 +172,8 @@ def without_constants(template: Template) -> Template:
 class _Counter:
     """Rebuilds expressions, counting the constants it replaces."""
 
-    def __init__(self) -> None:
-        self._n = 0
+    def __init__(self, first: int) -> None:
+        self._n = first
 
     def placed(self, expression: Expr) -> Expr:
         match expression:

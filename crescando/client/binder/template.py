@@ -49,6 +49,9 @@ from crescando.types import KeyRange
 Params = Sequence[object] | Mapping[str, object]
 """Values for placeholders: in order, or by name."""
 
+PLANS_MAX = 128
+"""Plans kept per statement; every pattern of NULL parameters has its own."""
+
 
 @dataclass(frozen=True, slots=True)
 class AggregateCall:
@@ -247,15 +250,26 @@ def group_columns(template: Template, schema: TableSchema) -> tuple[ColumnDef, .
 class Prepared:
     """A template with its plans, one per combination of its values' Python types.
 
+    `constants` are placeholders whose values do not come from the caller's parameters; see `request`.
+
     Not thread-safe on purpose: a race costs a second binding of equal result.
     """
 
-    def __init__(self, template: Template, schema: TableSchema, bytes_max: int = REQUEST_BYTES_MAX) -> None:
+    def __init__(
+        self,
+        template: Template,
+        schema: TableSchema,
+        bytes_max: int = REQUEST_BYTES_MAX,
+        constants: Sequence[str] = (),
+    ) -> None:
         self.template = template
         self.schema = schema
         self._bytes_max = bytes_max
-        self._keys = template.keys()
-        self._is_positional = self._keys == tuple(range(len(self._keys)))
+        keys = template.keys()
+        given = [key for key in keys if key not in constants]
+        self._n_positional = len(given) if set(given) == set(range(len(given))) else -1
+        self._given = dict.fromkeys(given if self._n_positional < 0 else range(len(given)))
+        self._keys = (*self._given, *constants)
         self._isolation = template.isolation
         self._plans: dict[tuple[type, ...], Plan] = {}
         self._quick: dict[tuple[type, ...] | None, tuple[Plan, QuickFill]] = {}
@@ -264,7 +278,7 @@ class Prepared:
         else:
             self._plans[()] = bind_template(template, schema, {})
 
-    def request(self, params: Params) -> Request:
+    def request(self, params: Params, constants: tuple[Value, ...] = ()) -> Request:
         """Give the request for one set of values.
 
         Raises
@@ -272,8 +286,8 @@ class Prepared:
         StatementError
             If it does not fit.
         """
-        plan, parameters = self._fill(params)
-        ranges = plan.everywhere or plan.reach.ranges((parameters,))[0]
+        plan, parameters = self._fill(params, constants)
+        ranges = plan.everywhere or plan.reach.of_one(parameters)
         request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
         if plan.may_be_long and not are_short(parameters):
             checked_size(request, self._bytes_max)
@@ -321,7 +335,7 @@ class Prepared:
 
     def _fill_alike(self, params_list: Sequence[Params]) -> tuple[Plan, list[Sequence[Any]]] | None:
         """Fill tuples of values of the same types, column by column; None if they are not, or do not fit."""
-        if not self._is_positional or set(map(type, params_list)) != {tuple}:
+        if self._n_positional < 0 or set(map(type, params_list)) != {tuple}:
             return None
         try:
             columns = list(zip(*params_list, strict=True))
@@ -334,25 +348,35 @@ class Prepared:
             # What is wrong, and with which, is said by those who look at one after the other.
             return None
 
-    def _fill(self, params: Params) -> tuple[Plan, tuple[Any, ...]]:
-        quick = self._quick.get(tuple(map(type, params))) if type(params) is tuple else None
+    def _fill(self, params: Params, constants: tuple[Value, ...] = ()) -> tuple[Plan, tuple[Any, ...]]:
+        given: tuple[Any, ...]
+        if (type(params) is tuple or type(params) is list) and len(params) == self._n_positional:
+            given = tuple(params) + constants
+        elif type(params) is dict and params.keys() == self._given.keys():
+            given = tuple(map(params.__getitem__, self._given)) + constants
+        else:
+            given = (*bindings(tuple(self._given), params).values(), *constants)
+        types = tuple(map(type, given))
+        quick = self._quick.get(types)
         if quick is not None:
             try:
-                return quick[0], quick[1].fill(params)  # type: ignore[arg-type]
+                return quick[0], quick[1].fill(given)
             except (Rebind, TypeMismatchError):
                 pass  # As below.
-        values = bindings(self._keys, params)
-        signature = tuple(value.__class__ for value in values.values())
+        values = bindings(self._keys, dict[Any, Any](zip(self._keys, given, strict=True)))
+        signature = tuple(map(type, values.values()))
         plan = self._plans.get(signature)
-        if plan is not None:
-            try:
-                return plan, plan.fill(values)
-            except (Rebind, TypeMismatchError):
-                pass  # These values need a plan of their own, or an error that says where they stand.
-        plan = bind_template(self.template, self.schema, values)
+        try:
+            parameters = None if plan is None else plan.fill(values)
+        except (Rebind, TypeMismatchError):
+            parameters = None  # These values need their own plan, or an error that locates them.
+        if plan is None or parameters is None:
+            plan = bind_template(self.template, self.schema, values)
+            parameters = tuple(slot.stored for slot in plan.slots)
         if plan.is_general:
+            if max(len(self._plans), len(self._quick)) >= PLANS_MAX:
+                self._plans, self._quick = {}, {}
             self._plans[signature] = plan
-            fill_quickly = quick_fill(plan.slots, signature, len(self._keys)) if self._is_positional else None
-            if fill_quickly is not None:
-                self._quick[signature] = plan, fill_quickly
-        return plan, tuple(slot.stored for slot in plan.slots)
+            if filler := quick_fill(plan.slots, types, self._keys):
+                self._quick[types] = plan, filler
+        return plan, parameters

@@ -133,6 +133,8 @@ def normalise(value: object) -> Constant:
         raise TypeMismatchError(f"an integer of {value.bit_length()} bits is too large for any column type")
     if value is None or type(value) in (int, str, bool, float):
         return value  # type: ignore[return-value]
+    if type(value) is dt.datetime and (value.tzinfo is dt.UTC or value.tzinfo is None):
+        return value
     if isinstance(value, decimal.Decimal):
         return _finite(value)
     if isinstance(value, (Numeral, UuidString, AssumedUtc)):

@@ -4,14 +4,34 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import Future
-from typing import Protocol
+from typing import Any, Protocol
 
-from crescando.client.futures.batch import Batch, Failed
 from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
 from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
 from crescando.protocol.requests import Explanation, LoadBegin, Request
 from crescando.schema import TableSchema
 from crescando.types import LoadId, ProcessId
+
+
+class Flight(Protocol):
+    """A submitted operation, or one write of a transaction."""
+
+    @property
+    def number(self) -> int:
+        """The sequence number in its session."""
+
+    def taken(self) -> Any:
+        """Return the outcome if the first attempt has succeeded, otherwise None."""
+
+    def is_done(self) -> bool:
+        """Return whether the outcome is known."""
+
+    def outcome_steps(self) -> Steps[Any]:
+        """Wait for the outcome and return it, or raise its error."""
+
+    def stable_steps(self) -> Steps[None]:
+        """Wait until every live replica has the operation."""
 
 
 class Backend(Protocol):
@@ -52,14 +72,8 @@ class Backend(Protocol):
         """
         ...
 
-    def submit_batch(self, requests: Sequence[Request], failed: Failed) -> Batch:
-        """Submit data operations, in order, as one batch.
-
-        Parameters
-        ----------
-        requests : sequence of Request
-        failed : callable
-            See `Batch`.
+    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+        """Like `submit`, for several operations in order, which are sent without delay.
 
         Raises
         ------
@@ -72,8 +86,8 @@ class Backend(Protocol):
         """Run a callback after a delay; safe to call from a finalizer."""
         ...
 
-    def hurry(self) -> None:
-        """Have what was submitted set off now: what a task submits does so with its event loop's turn."""
+    def hurry(self, number: int = 0) -> None:
+        """Send queued operations now, unless operation `number`, which the caller awaits, has been sent."""
         ...
 
     def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:

@@ -16,6 +16,7 @@ same order.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 
@@ -30,6 +31,7 @@ from crescando.engine.expressions.values import Value, from_column, sort_keys, t
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column, Term
 from crescando.errors import ReadFailedError
+from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, TableSchema
 
 
@@ -51,6 +53,20 @@ def ordered(
     stop = None if limit is None else offset + limit
     if not keys:
         return tuple(column.slice(offset, len(column) if stop is None else stop) for column in columns)
+    if len(columns[0]) <= FEW_ROWS:
+        order = _order_of_few(keys)[offset:stop]
+        if order == list(range(len(columns[0]))):
+            return tuple(columns)
+        rows = np.array(order, np.int64)
+        return tuple(
+            Column(
+                each.type,
+                each.values[rows],
+                None if each.valid is None else each.valid[rows],
+                each.dictionary,
+            )
+            for each in columns
+        )
     words = [
         word
         for column, is_descending in keys
@@ -58,6 +74,18 @@ def ordered(
     ]
     rows = np.lexsort(words[::-1])[offset:stop]
     return tuple(take(column, rows) for column in columns)
+
+
+def _order_of_few(keys: Sequence[tuple[Column, bool]]) -> list[int]:
+    """Sort a few rows in Python, reading only as many keys as it takes to break all ties."""
+    ranks = [0] * len(keys[0][0])
+    for column, is_descending in keys:
+        if len(set(ranks)) == len(ranks):
+            break
+        values: list[Any] = [(0, 0) if x is None else (1, x) if x == x else (2, 0) for x in column.to_list()]
+        rank_of = {value: rank for rank, value in enumerate(sorted(set(values), reverse=is_descending))}
+        ranks = [rank * len(ranks) + rank_of[value] for rank, value in zip(ranks, values, strict=True)]
+    return sorted(range(len(ranks)), key=ranks.__getitem__)
 
 
 class Clauses:

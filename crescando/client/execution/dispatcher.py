@@ -20,18 +20,16 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Callable, Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Iterator, Mapping, Sequence
 from concurrent.futures import Future
 from contextlib import contextmanager, suppress
+from functools import partial
 from itertools import repeat
-from typing import Any, TypeVar
+from typing import Any, Protocol, TypeVar
 
-import msgspec
-
-from crescando.client.execution.backend import Backend
-from crescando.client.execution.merge import Resent
+from crescando.client.execution.backend import Backend, Flight
+from crescando.client.execution.merge import Finish, Resent
 from crescando.client.execution.unread import UnreadWrites
-from crescando.client.futures.batch import Batch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import stretches
@@ -70,11 +68,20 @@ class Progress:
 
 Catalog = Mapping[str, TableSchema]
 
-Again = Callable[[Catalog], Request]
-"""Prepares an operation against a newer catalog. For a read, its ``finish`` attribute is then set."""
 
-STATEMENTS_MAX = 512
-"""Prepared statements kept for text that comes again; a guess at what one program writes."""
+class Source(Protocol):
+    """The statement that an operation came from, bound to `schemas`."""
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]: ...
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
+        """Return the request for a newer catalog and, for a read, the function that builds its result."""
+        ...
+
+
+STATEMENTS_MAX = 2048
+"""Entries in a session's statement cache; a statement takes one or two."""
 
 V = TypeVar("V")
 
@@ -117,7 +124,8 @@ class Desk:
         self._generation = _process.generation
         self.lock = threading.Lock()
         self._is_closed = False
-        self._statements: OrderedDict[Hashable, Any] = OrderedDict()
+        self.statements: OrderedDict[Hashable, Any] = OrderedDict()
+        """The statement cache. Lookups need no lock; add entries with `remember`."""
 
     @property
     def home(self) -> Desk:
@@ -195,21 +203,16 @@ class Desk:
             with suppress(ClosedError):
                 self.backend.refresh_catalog()
 
-    def statement(self, key: Hashable, build: Callable[[], V]) -> V:
-        """Give what `build` once gave for this key; the least recently used is forgotten."""
-        with self.lock:
-            if key in self._statements:
-                self._statements.move_to_end(key)
-                found: V = self._statements[key]
-                return found
-        built = build()
-        with self.lock:
-            self._statements[key] = built
-            if len(self._statements) > STATEMENTS_MAX:
-                self._statements.popitem(last=False)
-        return built
+    def remember(self, key: Hashable, entry: object) -> None:
+        """Add an entry to the statement cache, evicting the oldest if it is full."""
+        with self.home.lock:
+            self.statements[key] = entry
+            if len(self.statements) > STATEMENTS_MAX:
+                self.statements.popitem(last=False)
 
-    def send(self, requests: Sequence[Request], agains: Sequence[Again]) -> Sequence[Flight]:
+    def send(
+        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
+    ) -> Sequence[Flight]:
         """Submit operations in their order.
 
         Raises
@@ -218,271 +221,131 @@ class Desk:
             If the session is closed.
         """
         if len(requests) == 1:
-            return (self.send_one(requests[0], agains[0]),)
+            return (self.send_one(requests[0], sources[0], inputs[0]),)
         self.check_usable()
         flights: list[Flight] = []
-        for stretch in stretches(len(requests)):
-            first, some = stretch.start, requests[stretch]
-            sending = _Sending(self, requests, agains, first)
-            if first:
+        for some in stretches(len(requests)):
+            sent = list(map(Sent, sources[some], inputs[some], repeat(self)))
+            if flights:
                 self.backend.make_room()
             try:
-                batch = self.backend.submit_batch(some, sending.on_failed)
+                self.backend.submit_batch(requests[some], sent)
             except ClosedError as error:
-                if not first:
+                if not flights:
                     raise
-                # Some are on their way: which, the caller learns from the handles.
-                batch = Batch(-len(some), len(some), sending.on_failed)
-                for number in range(-len(some), 0):
-                    batch.fail(number, error)
-            flights += map(Member, repeat(sending), repeat(batch), range(len(some)))
+                # Some are in flight; the caller learns which from the handles.
+                for each in sent:
+                    each.set_exception(error)
+            flights += sent
         return flights
 
-    def send_one(self, request: Request, again: Again) -> Flight:
+    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
         """Submit one operation; as `send`."""
         if self._is_closed or self._generation != _process.generation:
             self.check_usable()
-        sent = _Sent(_desk=self, _request=request, _again=again)
+        sent = Sent(source, inputs, self)
         self.backend.submit(request, sent)
         return sent
 
-    def hand_out(self, handles: list[V]) -> list[V]:
-        """Give handles to the caller."""
-        return handles
+    def hand_out(self, handle: V) -> V:
+        """Return a handle to the caller; a transaction also records it."""
+        return handle
 
 
-class Flight:
-    """One operation on its way.
+class Sent(Pending, gc=False, eq=False):
+    """The `Flight` of one operation. As a promise, it is the first attempt."""
 
-    Attributes
-    ----------
-    pending : Pending
-        Its first sending.
-    """
-
-    __slots__ = ()
-
+    # Redeclared to make them positional, for `map`.
+    source: Any
+    inputs: Any
     _desk: Desk
-    _again: Again
-    _second: Promise[Pending] | None
-
-    @property
-    def pending(self) -> Pending:
-        """Its first sending."""
-        raise NotImplementedError
-
-    @property
-    def request(self) -> Request:
-        """What was sent first."""
-        raise NotImplementedError
-
-    @property
-    def number(self) -> int:
-        """The session's sequence number of the operation."""
-        return self.pending.number
+    _second: Promise[tuple[Pending, Finish[Any] | None]] | None = None
 
     def taken(self) -> Any:
-        """Give the outcome if it is known, of the first sending, and no failure; otherwise None."""
-        pending = self.pending
-        return pending.result() if pending.done() and pending.exception() is None else None
+        return self._value
+
+    def failed(self) -> None:
+        if _is_refused(self):
+            self._send_again()
+        else:
+            self.source = self.inputs = None
 
     def is_done(self) -> bool:
-        """Say whether the outcome is known."""
-        if not self.pending.outcome.done():
+        if not self._is_kept:
             return False
         second = self._second
         if second is None:
-            return not _is_refused(self.pending)
-        return second.done() and (second.exception() is not None or second.result().outcome.done())
+            return not _is_refused(self)
+        return second.done() and (second.exception() is not None or second.result()[0].done())
 
     def cancel(self) -> None:
-        """Call it off, if it is a read."""
+        """Cancel the operation if it is a read."""
         second = self._second
-        pendings = [self.pending]
         if second is not None and second.done() and second.exception() is None:
-            pendings.append(second.result())
-        self._desk.backend.cancel(tuple(pendings))
+            self._desk.backend.cancel((self, second.result()[0]))
+        else:
+            self._desk.backend.cancel((self,))
 
     def outcome_steps(self) -> Steps[Any]:
-        """Wait for the outcome; give it, or raise what it failed with."""
-        yield self.pending.outcome
-        if not _is_refused(self.pending):
-            return self.pending.outcome.result()
-        second = self.send_again()
+        yield self
+        if not _is_refused(self):
+            return self.result()
+        second = self._send_again()
         yield second
-        pending = second.result()
-        yield pending.outcome
+        pending, finish = second.result()
+        yield pending
         with _changed_twice():
-            outcome = pending.outcome.result()
-        finish = getattr(self._again, "finish", None)
+            outcome = pending.result()
         return outcome if finish is None else Resent(outcome, finish)
 
     def stable_steps(self) -> Steps[None]:
-        """Wait until every correct replica has the operation."""
-        yield self.pending.stable
-        error = self.pending.stable.exception()
+        yield self.stable
+        error = self.stable.exception()
         if error is not None and not isinstance(error, _REFUSALS):
             raise error
-        if error is None and not (self.pending.outcome.done() and _is_refused(self.pending)):
+        if error is None and not (self.done() and _is_refused(self)):
             return
-        # Ordered everywhere and refused everywhere: what counts is the second sending.
-        second = self.send_again()
+        # Ordered everywhere and refused everywhere: the second attempt counts.
+        second = self._send_again()
         yield second
-        pending = second.result()
+        pending, _ = second.result()
         yield pending.stable
         with _changed_twice():
             pending.stable.result()
 
-    def send_again(self) -> Promise[Pending]:
-        """Prepare and send again, once: the waiter or who learns of the refusal, whoever comes first."""
+    def _send_again(self) -> Promise[tuple[Pending, Finish[Any] | None]]:
+        """Rebind and resend once, in the first thread that sees the refusal."""
         with self._desk.lock:
             if self._second is not None:
                 return self._second
-            second = self._second = Promise()  # type: ignore[misc]
+            second = self._second = Promise()
+        resend = partial(self._on_catalog, self.source, self.inputs)
+        self.source = self.inputs = None
         try:
-            self._desk.backend.refresh_catalog().add_done_callback(self._on_catalog)
-        except Exception as error:  # noqa: BLE001  # Whoever waits is told, whatever it was.
-            refusal = self.pending.exception() if self.pending.done() else None
-            second.set_exception(refusal if isinstance(refusal, RefusedError) else error)
+            self._desk.backend.refresh_catalog().add_done_callback(resend)
+        except Exception as error:  # noqa: BLE001  # The waiter receives any error.
+            second.set_exception(self._error if isinstance(self._error, RefusedError) else error)
         return second
 
-    def _on_catalog(self, refreshed: Future[Catalog]) -> None:
-        second = self._second
+    def _on_catalog(self, source: Source, inputs: Any, refreshed: Future[Catalog]) -> None:
+        second, refusal = self._second, self._error
         assert second is not None
-        refusal = self.pending.outcome.exception() if self.pending.outcome.done() else None
         try:
             catalog = refreshed.result()
             known = {(schema.id, schema.version) for schema in catalog.values()}
-            shapes = (self.request.shape, *(step.shape for step in self.request.then))
-            prepared_for = [(shape.table, shape.schema_version) for shape in shapes]
-            if isinstance(refusal, RefusedError) and known.issuperset(prepared_for):
-                raise refusal
+            is_unchanged = all((schema.id, schema.version) in known for schema in source.schemas)
+            if isinstance(refusal, RefusedError) and is_unchanged:
+                second.set_exception(refusal)
+                return
+            request, finish = source.rebind(inputs, catalog)
             pending = Pending()
-            self._desk.backend.submit(self._again(catalog), pending)
-            second.set_result(pending)
+            self._desk.backend.submit(request, pending)
+            second.set_result((pending, finish))
         except (StatementError, PluginError) as error:
             second.set_exception(error)
-        except Exception as error:  # noqa: BLE001  # Whoever waits is told, whatever it was.
-            # That nobody could tell the catalog is no better news than the refusal itself.
+        except Exception as error:  # noqa: BLE001  # The waiter receives any error.
+            # The refusal is more useful than a failure to fetch the catalog.
             second.set_exception(refusal if isinstance(refusal, RefusedError) else error)
-
-
-class _Sent(Pending, Flight, gc=False, eq=False, kw_only=True):
-    """The flight of an operation that was sent alone, and its first sending in one."""
-
-    _desk: Desk
-    _request: Request
-    _again: Again
-    _second: Promise[Pending] | None = None
-
-    @property
-    def pending(self) -> Pending:
-        return self
-
-    @property
-    def request(self) -> Request:
-        return self._request
-
-    def taken(self) -> Any:
-        return self._value  # None if it failed.
-
-    def failed(self) -> None:
-        if isinstance(self._error, _REFUSALS):
-            self.send_again()
-
-
-class _OfBatch(Flight, msgspec.Struct, gc=False, eq=False):
-    """The flight of an operation of a batch that somebody waits for alone, or that failed."""
-
-    _desk: Desk
-    _pending: Pending
-    _request: Request
-    _again: Again
-    _second: Promise[Pending] | None = None
-
-    @property
-    def pending(self) -> Pending:
-        return self._pending
-
-    @property
-    def request(self) -> Request:
-        return self._request
-
-
-class _Sending:
-    """Operations that were sent together, and what it takes to send one of them again.
-
-    Parameters
-    ----------
-    desk : Desk
-    requests : sequence of Request
-    agains : sequence of Again
-    first : int
-        Which of them was sent first; `place` counts from there.
-    """
-
-    __slots__ = ("_agains", "_desk", "_first", "_flights", "_requests")
-
-    def __init__(self, desk: Desk, requests: Sequence[Request], agains: Sequence[Again], first: int) -> None:
-        self._desk = desk
-        self._first = first
-        self._requests = requests
-        self._agains = agains
-        self._flights: dict[int, _OfBatch] = {}
-
-    def flight(self, batch: Batch, place: int) -> Flight:
-        """Give one operation's own flight."""
-        found = self._flights.get(place)
-        if found is None:
-            at = self._first + place
-            made = _OfBatch(self._desk, batch.pending(place), self._requests[at], self._agains[at])
-            # Whoever comes second takes that of the first: it may have sent again.
-            found = self._flights.setdefault(place, made)
-        return found
-
-    def on_failed(self, batch: Batch, place: int) -> None:
-        """Send again what was refused, though nobody may wait for it."""
-        flight = self.flight(batch, place)
-        if _is_refused(flight.pending):
-            flight.send_again()
-
-
-class Member(Flight, msgspec.Struct, gc=False, eq=False):
-    """An operation of a batch, as long as nothing but its outcome is asked for."""
-
-    _sending: _Sending
-    _batch: Batch
-    _place: int
-
-    @property
-    def pending(self) -> Pending:
-        return self._batch.pending(self._place)
-
-    @property
-    def number(self) -> int:
-        return self._batch.first + self._place
-
-    @property
-    def _flight(self) -> Flight:
-        return self._sending.flight(self._batch, self._place)
-
-    def taken(self) -> Any:
-        return self._batch.outcomes[self._place]
-
-    def is_done(self) -> bool:
-        return self._batch.outcomes[self._place] is not None or self._flight.is_done()
-
-    def cancel(self) -> None:
-        self._flight.cancel()
-
-    def outcome_steps(self) -> Steps[Any]:
-        known = self._batch.outcomes[self._place]
-        if known is not None:
-            return known
-        return (yield from self._flight.outcome_steps())
-
-    def stable_steps(self) -> Steps[None]:
-        return self._flight.stable_steps()
 
 
 _REFUSALS = (SchemaChanged, RefusedError)

@@ -14,7 +14,8 @@ from typing import Any, Generic, TypeVar
 
 import msgspec
 
-from crescando.client.execution.dispatcher import Desk, Flight
+from crescando.client.execution.backend import Flight
+from crescando.client.execution.dispatcher import Desk, Sent
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.execution.unread import failure
 from crescando.client.futures.eventloop import waits_here
@@ -62,7 +63,7 @@ class _Handle(Generic[T]):
         """
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        self._desk.backend.hurry()
+        self._desk.backend.hurry(getattr(self, "number", 0))
         return wait(self._steps(), seconds, what=self._name())
 
     async def wait(self, timeout_s: float | None = None) -> T:
@@ -142,7 +143,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
 
     _desk: Desk
     _finish: Callable[[ReadOutcome], T]
-    _flight: Flight
+    _flight: Sent
 
     @property
     def number(self) -> int:
@@ -150,25 +151,26 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return self._flight.number
 
     def result(self, timeout_s: float | None = None) -> T:
-        if timeout_s is None:
-            outcome = self._flight.taken()
-            if outcome is not None:
-                self._desk.check_process()
-                return self._finish(outcome)
-        return super().result(timeout_s)
+        outcome = self._flight._value
+        if outcome is None:
+            return super().result(timeout_s)
+        self._desk.check_process()
+        if timeout_s is not None:
+            checked_timeout(timeout_s, 0.0)
+        return self._finish(outcome)
 
     def __await__(self) -> Generator[Any, None, T]:
         # As `wait`, with as few steps as most reads need: many thousands are awaited in a second.
         self._desk.check_process()
         flight, began_s, timeout_s = self._flight, time.monotonic(), self._desk.timeout_s
-        if flight.taken() is None and not (pending := flight.pending).done():
+        if not flight.done():
             waits = waits_here()
-            waiter = waits.begin(pending, timeout_s)
+            waiter = waits.begin(flight, timeout_s)
             try:
                 is_known = yield from waiter
             finally:
                 waits.end(waiter, timeout_s)
-            if not is_known and not pending.done():
+            if not is_known and not flight.done():
                 raise passed(self._name(), timeout_s)
         outcome = flight.taken()
         if outcome is not None:
@@ -337,13 +339,14 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
         flights = self._flights
-        if timeout_s is None and len(flights) == 1:
-            outcome = flights[0].taken()
-            if outcome is not None:
-                self._desk.check_process()
-                self._mark_read()
-                return _checked(summarise(self._schema, (outcome,), self._returning), check)
-        return _checked(super().result(timeout_s), check)
+        outcome = flights[0].taken() if len(flights) == 1 else None
+        if outcome is None:
+            return _checked(super().result(timeout_s), check)
+        self._desk.check_process()
+        if timeout_s is not None:
+            checked_timeout(timeout_s, 0.0)
+        self._mark_read()
+        return _checked(summarise(self._schema, (outcome,), self._returning), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
         """Like `result`, but awaitable."""

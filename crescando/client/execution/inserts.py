@@ -7,23 +7,36 @@ equal positions in the order given, so that each operation concerns few storage 
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.client.binder.arguments import Returning, returning_of
+from crescando.client.binder.fast_bind import AS_GIVEN
 from crescando.client.binder.sizes import bytes_of_all, checked_size
 from crescando.client.binder.template import ReturnedColumn, bind_returning
 from crescando.client.data.columns import Deal, deal, take
-from crescando.client.data.intake import Intake
-from crescando.client.execution.dispatcher import Catalog
-from crescando.engine.statement.partition import ring_positions, with_positions
+from crescando.client.data.constant import INTEGER_RANGE, normalise
+from crescando.client.data.intake import Intake, take_in
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.expressions.parameters import fit_column
+from crescando.engine.statement.functions import TIMESTAMP_MAX, TIMESTAMP_MIN
+from crescando.engine.statement.partition import (
+    carries_positions,
+    position_function,
+    ring_positions,
+    with_positions,
+)
 from crescando.engine.statement.ranges import ranges_of_positions
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.engine.statement.shape import Column, Kind, Row, Shape
 from crescando.errors import TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, TableSchema
+from crescando.types import KeyRange
 
 ROWS_MAX = 8_192
 """Rows of one operation: some hundred KiB, so that a bulk load leaves room between its parts."""
@@ -36,6 +49,87 @@ PARTS = 40
 
 _BUCKET_BITS = 16
 """By so many bits of its ring position a row finds its part."""
+
+
+def submit_rows(
+    desk: Desk, kind: Kind, table: str, rows: object, nan_is_null: bool | None, returning: Returning
+) -> WriteHandle:
+    """Submit an insert or upsert; see `Table.insert`."""
+    desk.check_usable()
+    schema = desk.schema(table)
+    returned = returning_of(returning, schema, is_delete=False)
+    row, key = _single_row(rows), None
+    if row is not None:
+        key = (id(schema), kind, returned, tuple(row) if type(row) is dict else len(row))
+        plan = desk.statements.get(key)
+        request = None if plan is None else plan.request(row)
+        if request is not None:
+            flight = desk.send_one(request, plan.source, request.parameters)
+            return desk.hand_out(WriteHandle(desk.home, schema, request.shape.returning, (flight,)))
+    intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
+    bytes_max = desk.backend.request_bytes_max
+    requests = list(load_requests(kind, schema, intake, returned, bytes_max))
+    source, shape = _Insert(kind, (schema,), intake.definitions, returned), requests[0].shape
+    if key is not None and key not in desk.statements and not carries_positions(schema):
+        # The column names are now known to be valid.
+        desk.remember(key, _RowPlan(source, shape, bytes_max))
+    flights = desk.send(requests, [source] * len(requests), [each.parameters for each in requests])
+    return desk.hand_out(WriteHandle(desk.home, schema, shape.returning, flights))
+
+
+def _single_row(rows: Any) -> Any:
+    """Return the input's only row, or None. A dict may still turn out to hold columns."""
+    kind = type(rows)
+    if (kind is list or kind is tuple) and len(rows) == 1 and type(rows[0]) in (tuple, dict, list):
+        return rows[0]
+    is_row = kind is dict or (kind is tuple and rows and not isinstance(rows[0], (tuple, list, Mapping)))
+    return rows if is_row else None
+
+
+class _RowPlan:
+    """Converts single rows with the same columns to requests, without building arrays."""
+
+    def __init__(self, source: _Insert, shape: Shape, bytes_max: int) -> None:
+        (schema,), columns = source.schemas, source.definitions
+        self.source, self._schema, self._shape = source, schema, shape
+        self._names = [column.name for column in columns]
+        self._types = tuple(column.type for column in columns)
+        self._checks = [
+            (place, AS_GIVEN.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
+            for place, kind in enumerate(self._types)
+        ]
+        self._key = self._names.index(schema.partition_key)
+        self._position = position_function(schema)
+        # Strings up to this length cannot make the request too large.
+        self._length_max = min(1 << 16, bytes_max // len(columns) // 4 - 8)
+
+    def request(self, row: Any) -> Request | None:
+        """Return the request, or None if `take_in` must convert the row or report its error."""
+        values = list(map(row.__getitem__, self._names) if type(row) is dict else row)
+        length_max = self._length_max
+        for place, exact, low, high in self._checks:
+            value = values[place]
+            if type(value) is exact:
+                if exact is int:
+                    if low <= value <= high:
+                        continue
+                elif exact is str:
+                    if value.isascii() and len(value) <= length_max:
+                        continue
+                elif exact is not bytes and value == value:
+                    continue
+            column = self.source.definitions[place]
+            try:
+                value = values[place] = fit_column(normalise(value), column)
+            except TypeMismatchError:
+                return None
+            if value != value or (isinstance(value, (str, bytes)) and len(value) > length_max):
+                return None
+            if value and column.type.is_timestamp and not TIMESTAMP_MIN <= value <= TIMESTAMP_MAX:
+                return None
+        key = values[self._key]
+        at = 0 if key is None else self._position(key)
+        return Request(self._shape, Row(self._types, tuple(values)), (KeyRange(at, at),), schema=self._schema)
 
 
 def load_requests(
@@ -124,31 +218,28 @@ def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[A
     return part_of_bucket[bucket]
 
 
-def load_again(
-    kind: Kind,
-    table: str,
-    definitions: tuple[ColumnDef, ...],
-    columns: tuple[Column, ...],
-    returning: tuple[ReturnedColumn, ...],
-    catalog: Catalog,
-) -> Request:
-    """Prepare one operation against a newer catalog.
+@dataclass(frozen=True, slots=True)
+class _Insert:
+    """The `Source` of inserts and upserts."""
 
-    Raises
-    ------
-    UnknownTableError, UnknownColumnError
-        If the table or a column is gone.
-    TypeMismatchError
-        If a column has another type now.
-    """
-    schema = catalog.get(table)
-    if schema is None:
-        raise UnknownTableError(table, tuple(catalog))
-    renewed = tuple(schema.column(definition.name) for definition in definitions)
-    for old, new in zip(definitions, renewed, strict=True):
-        if old.type is not new.type:
-            raise TypeMismatchError(f"column {old.name!r} changed from {old.type.value} to {new.type.value}")
-    columns = columns[: len(renewed)]  # A recreated table may have another partitioner.
-    shape, positions = _bound(kind, schema, Intake(len(columns[0]), renewed, columns), returning)
-    columns = with_positions(schema, columns, positions)
-    return Request(shape, columns, ranges_of_positions(positions), schema=schema)
+    kind: Kind
+    schemas: tuple[TableSchema]
+    definitions: tuple[ColumnDef, ...]
+    returning: tuple[ReturnedColumn, ...]
+
+    def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
+        table = self.schemas[0].name
+        schema = catalog.get(table)
+        if schema is None:
+            raise UnknownTableError(table, tuple(catalog))
+        renewed = tuple(schema.column(definition.name) for definition in self.definitions)
+        for old, new in zip(self.definitions, renewed, strict=True):
+            if old.type is not new.type:
+                raise TypeMismatchError(
+                    f"column {old.name!r} changed from {old.type.value} to {new.type.value}"
+                )
+        columns = tuple(inputs)[: len(renewed)]  # A recreated table may have another partitioner.
+        intake = Intake(len(columns[0]), renewed, columns)
+        shape, positions = _bound(self.kind, schema, intake, self.returning)
+        columns = with_positions(schema, columns, positions)
+        return Request(shape, columns, ranges_of_positions(positions), schema=schema), None

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import chain
 from typing import Any, TypeVar
 
 from crescando.client.data.answer import Answer
@@ -18,7 +19,8 @@ from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
-from crescando.protocol.requests import Piece, ReadAtOnce, ReadOutcome
+from crescando.protocol.requests import Block, Groups, Piece, ReadAtOnce, ReadOutcome
+from crescando.protocol.result_block import ROWS_TOGETHER
 
 T = TypeVar("T")
 
@@ -71,7 +73,12 @@ def rows_answer(
             piece = outcome.pieces[0]
         if piece is not None and is_plain and n_outputs in (None, len(piece.block.names)):
             return Answer(outcome.position, outcome.position, piece)
-        names, columns = _merged(outcome)
+        pieces = _pieces(outcome)
+        names = pieces[0].names
+        # Small results are united only if their columns are requested. Large ones release their pages.
+        if is_plain and n_outputs in (None, len(names)) and (n := sum(map(len, pieces))) <= ROWS_TOGETHER:
+            return Answer(outcome.position, outcome.latest, Piece((), _Joined(pieces), 0, n))
+        columns = _united(pieces)
         keys = [(columns[place], is_descending) for place, is_descending in order]
         if limit is not None or offset:
             # Which rows are shown must not depend on where they lie.
@@ -97,7 +104,9 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
     def finished(outcome: ReadOutcome) -> Answer:
         if isinstance(outcome, Resent):
             return outcome.answer()
-        _, columns = _grouped(outcome)
+        pages = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
+        n_groups, keys, states = merge_groups(pages)
+        columns = [*keys, *(finish(each, n_groups) for each in states)]
         return Answer.of(outcome.position, tuple(names), clauses.apply(names, columns), outcome.latest)
 
     return finished
@@ -105,24 +114,46 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
 
 def count_answer(outcome: ReadOutcome) -> int:
     """Give the number that a lone count(*) found."""
-    (column,) = _grouped(outcome.outcome if isinstance(outcome, Resent) else outcome)[1]
-    return int(column.values[0])
+    if type(outcome) is Groups:
+        return outcome.block.count(outcome.index)
+    return sum(map(count_answer, _groups(outcome.outcome if isinstance(outcome, Resent) else outcome)))
 
 
-def _grouped(outcome: ReadOutcome) -> tuple[int, list[Column]]:
-    """Give the number of groups, and the columns of their keys and finished aggregates."""
+def _groups(outcome: ReadOutcome) -> tuple[Groups, ...]:
     if not outcome.groups:
         raise InvariantError("a grouped read returned no result page")
-    n_groups, keys, states = merge_groups(
-        [(each.n_groups, each.keys, each.states) for each in outcome.groups]
-    )
-    return n_groups, [*keys, *(finish(each, n_groups) for each in states)]
+    return outcome.groups
 
 
-def _merged(outcome: ReadOutcome) -> tuple[tuple[str, ...], list[Column]]:
+def _pieces(outcome: ReadOutcome) -> Sequence[Piece]:
     if not outcome.pieces:
         raise InvariantError("a read returned no result page")
-    names = outcome.pieces[0].names
     # An empty piece may have been given a dictionary all the same; it adds nothing.
-    filled = [piece for piece in outcome.pieces if len(piece)] or outcome.pieces[:1]
-    return names, [unite(same) for same in zip(*[piece.columns for piece in filled], strict=True)]
+    return [piece for piece in outcome.pieces if piece.stop > piece.start] or outcome.pieces[:1]
+
+
+def _united(pieces: Sequence[Piece]) -> tuple[Column, ...]:
+    if len(pieces) == 1:
+        return pieces[0].columns
+    return tuple(map(unite, zip(*[piece.columns for piece in pieces], strict=True)))
+
+
+class _Joined(Block):
+    """The pieces of one read, end to end. Its rows come from their blocks, which many reads share."""
+
+    __slots__ = ("_pieces",)
+
+    def __init__(self, pieces: Sequence[Piece]) -> None:
+        super().__init__(pieces[0].names, ())
+        self._pieces = pieces
+
+    def __len__(self) -> int:
+        return sum(map(len, self._pieces))
+
+    def slice(self, start: int, stop: int) -> tuple[Column, ...]:
+        whole = Piece.of((), self.names, _united(self._pieces))
+        self._pieces = (whole,)
+        return whole.block.slice(start, stop)
+
+    def rows(self, start: int, stop: int) -> list[tuple[Any, ...]]:
+        return list(chain.from_iterable(map(Piece.rows, self._pieces)))[start:stop]

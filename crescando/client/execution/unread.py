@@ -13,10 +13,9 @@ import logging
 from collections import deque
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import Any, Protocol
 
-from crescando.client.execution.backend import Backend
-from crescando.client.futures.waiting import Steps, wait
+from crescando.client.execution.backend import Backend, Flight
+from crescando.client.futures.waiting import wait
 from crescando.errors import ClosedError
 from crescando.protocol.requests import WriteOutcome
 
@@ -26,17 +25,7 @@ POLL_S = 0.05
 _log = logging.getLogger(__name__)
 
 
-class Operation(Protocol):
-    """One of the operations that make up a write."""
-
-    def taken(self) -> Any: ...
-
-    def is_done(self) -> bool: ...
-
-    def outcome_steps(self) -> Steps[Any]: ...
-
-
-Write = tuple[str, Sequence[Operation]]
+Write = tuple[str, Sequence[Flight]]
 """A table name and the operations of one write."""
 
 
@@ -95,7 +84,7 @@ class UnreadWrites:
                 _report(table, failure(operations))
 
 
-def failure(operations: Sequence[Operation]) -> str:
+def failure(operations: Sequence[Flight]) -> str:
     """Describe how a completed write failed, without row values; empty if it succeeded."""
     try:
         return _rejections(

@@ -357,7 +357,8 @@ class Call(Expr):
         self.target = target
         depth, size = 0, 1
         for arg in args:
-            depth = max(depth, arg.depth)
+            if arg.depth > depth:
+                depth = arg.depth
             size += arg.size
         self._measured(depth + 1, size)
 
@@ -519,7 +520,7 @@ def param(key: int | str) -> Placeholder:
 
 def call(op: str, *args: Operand) -> Expr:
     """Apply an operator of the allow-list to expressions and scalars."""
-    return Call(op, tuple(lit(arg) for arg in args))
+    return Call(op, tuple(map(lit, args)))
 
 
 def connect(op: str, *args: Operand) -> Expr:

@@ -2,23 +2,27 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any
 
 from crescando.client.futures.eventloop import Waker
 from crescando.client.futures.promise import ASKING, Promise, lock_of_process
 
 
-class Pending(Promise[Any], gc=False, eq=False):
+class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
     """An operation on its way; as a promise, that of its outcome.
 
     Attributes
     ----------
     number : int
         The session's sequence number; 0 until it is submitted.
+    source, inputs : object
+        What is needed to resend it; released when it succeeds.
     """
 
     number: int = 0
+    source: Any = None
+    inputs: Any = None
     _is_stable: bool = False
     _stable: Promise[None] | None = None
 
@@ -44,11 +48,14 @@ class Pending(Promise[Any], gc=False, eq=False):
             self._tell_stable(stable)
         return stable
 
-    def settle_stable(self) -> None:
-        """Tell those who wait that it is stable."""
-        self._is_stable = True
-        if self._stable is not None:
-            self._tell_stable(self._stable)
+    @staticmethod
+    def stabilise_all(pendings: Iterable[Pending | None]) -> None:
+        """Mark operations as stable and notify their waiters."""
+        for pending in pendings:
+            if pending is not None:
+                pending._is_stable = True
+                if pending._stable is not None:
+                    pending._tell_stable(pending._stable)
 
     def failed(self) -> None:
         """Called when it has failed, before anybody is told; perhaps more than once."""
@@ -63,11 +70,18 @@ class Pending(Promise[Any], gc=False, eq=False):
             super().tell()
 
     @staticmethod
-    def keep_all(pendings: Sequence[Pending], outcomes: Sequence[Any]) -> None:
-        """Let many be kept; as `keep`."""
+    def keep_all(pendings: Iterable[Pending | None], outcomes: Sequence[Any]) -> list[Pending]:
+        """Store outcomes, and return the operations that have waiters to notify."""
+        awaited = []
         for pending, outcome in zip(pendings, outcomes, strict=True):
-            pending._value = outcome
-            pending._is_kept = True
+            if pending is not None:
+                pending.source = pending.inputs = None
+                pending._value = outcome
+                # A waiter that arrives after this sees the outcome itself.
+                pending._is_kept = True
+                if pending._first is not None or pending._stable is not None:
+                    awaited.append(pending)
+        return awaited
 
     @staticmethod
     def tell_all(pendings: Sequence[Pending]) -> None:

@@ -11,7 +11,8 @@ changing either is a new `version` and moves all data.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+import struct
+from collections.abc import Callable, Sequence
 from fractions import Fraction
 from functools import lru_cache, partial
 from typing import Any
@@ -24,7 +25,6 @@ from crescando.engine.columns.derived_positions import Placing
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import Texts
-from crescando.engine.kernels.texts import mix
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError
@@ -44,7 +44,7 @@ _RING_SIZE = 1 << 64
 _DIGITS = 7
 """Bytes of a string that a range function looks at, after the common prefix: 257**7 < 2**63."""
 
-_GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
+_GOLDEN = 0x9E37_79B9_7F4A_7C15
 
 
 def ring_positions(schema: TableSchema, column: Column) -> U64:
@@ -116,7 +116,38 @@ def placing(schema: TableSchema) -> Placing | None:
 
 def position_of(schema: TableSchema, value: Scalar) -> int:
     """Give the ring position of one partition key value, which must fit the key's type."""
-    return 0 if value is None else int(positions_of(schema, [value])[0])
+    return 0 if value is None else position_function(schema)(value)
+
+
+def position_function(schema: TableSchema) -> Callable[[Any], int]:
+    """Return `ring_positions` for one non-NULL key, for which NumPy's call overhead would dominate."""
+    partition, kind = schema.partition, schema.column(schema.partition_key).type
+    if partition.version == PARTITION_VERSION:
+        if isinstance(partition, HashPartition) and not kind.is_float:
+            return partial(_hash_string if kind.is_textual else _hash_integer, int(_seed(partition.salt)))
+        if isinstance(partition, RangePartition) and not kind.is_decimal:
+            return partial(spread_position, partition)
+    return lambda value: int(positions_of(schema, [value])[0])
+
+
+def _mix(word: int) -> int:
+    """Scalar form of `kernels.texts.mix`."""
+    word &= RING_MAX
+    word = (word ^ word >> 30) * 0xBF58_476D_1CE4_E5B9 & RING_MAX
+    word = (word ^ word >> 27) * 0x94D0_49BB_1331_11EB & RING_MAX
+    return word ^ word >> 31
+
+
+def _hash_integer(seed: int, value: int) -> int:
+    return _mix(_mix(value ^ seed) + _GOLDEN)
+
+
+def _hash_string(seed: int, value: str | bytes) -> int:
+    data = value.encode() if isinstance(value, str) else value
+    state = _mix((len(data) + _GOLDEN) ^ seed)
+    for (word,) in struct.iter_unpack("<Q", data + bytes(-len(data) % 8)):
+        state = _mix((state ^ word) + _GOLDEN)
+    return _mix(state)
 
 
 def positions_of(schema: TableSchema, values: Sequence[Scalar]) -> U64:
@@ -137,7 +168,11 @@ def spread_position(partition: RangePartition, value: int | float | Fraction | s
     """
     if isinstance(value, str):
         return _spread_strings(partition, [value])[0]
-    return int(_spread_numbers(partition, np.array([float(value)]))[0])
+    wide, low, high = float(value), float(partition.low), float(partition.high)
+    width = high * 0.5 - low * 0.5
+    if low < wide < high and width and 0.0 < (share := (wide * 0.5 - low * 0.5) / width) < 1.0:
+        return int(share * _RING_SIZE)
+    return int(_spread_numbers(partition, np.array([wide]))[0])
 
 
 def canonical_words(kind: DataType, values: NDArray[Any]) -> U64:
@@ -156,8 +191,7 @@ def canonical_words(kind: DataType, values: NDArray[Any]) -> U64:
 
 @lru_cache(maxsize=64)
 def _seed(salt: int) -> np.uint64:
-    seed = mix(np.array([salt & RING_MAX], np.uint64) + _GOLDEN)
-    return np.uint64(seed[0])
+    return np.uint64(_mix(salt + _GOLDEN))
 
 
 def _hash_words(words: U64, salt: int) -> U64:

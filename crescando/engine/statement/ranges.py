@@ -60,6 +60,9 @@ def ranges_of_positions(positions: NDArray[np.uint64]) -> Ranges:
     """Give ranges that cover the given ring positions (those of inserted rows)."""
     if len(positions) == 0:
         return (KeyRange(0, 0),)
+    if len(positions) <= RANGES_MAX:
+        points = sorted(set(positions.tolist()))
+        return tuple(map(KeyRange, points, points))
     ordered = np.sort(positions)
     unique = ordered[np.append(True, ordered[1:] != ordered[:-1])]
     if len(unique) > RANGES_MAX:
@@ -123,8 +126,8 @@ def key_constant(kind: DataType, value: Scalar | Fraction) -> Scalar:
     if kind.is_float:
         return _float_constant(kind, value)
     if isinstance(value, int) and not kind.is_decimal:
-        bounds = np.iinfo(PHYSICAL[kind])
-        return value if bounds.min <= value <= bounds.max else None
+        limit = 1 << (8 * PHYSICAL[kind].itemsize - 1)
+        return value if -limit <= value < limit else None
     if isinstance(value, (str, bytes)) or not math.isfinite(value):
         return None
     units = Fraction(value) * 10**kind.scale

@@ -42,7 +42,7 @@ from crescando.roles.client.outcomes import GivenUp, Inquiries, Receipts
 from crescando.roles.client.queue import Requests
 from crescando.roles.client.reads.direct import DirectReads, basic_apart
 from crescando.roles.client.reads.replica import ANSWERS, no_session
-from crescando.roles.client.tracking.in_flight import Coverage, InFlight
+from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import Runs
 from crescando.roles.client.tracking.payload import Spread
 from crescando.roles.client.tracking.reassembly import Answer, Parts, answers_of
@@ -51,6 +51,7 @@ from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import Message, submission
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState, Quorum, ReadRefused, Welcome
+from crescando.routing.ecast.messages import Stable as StableMessage
 from crescando.types import MessageKind, ProcessId, Verdict
 
 _POSITION = attrgetter("position")
@@ -242,6 +243,9 @@ class Client:
         """Take a message of a router or a storage process."""
         self._contact.hear(peer, now_s)
         match message:
+            case StableMessage():
+                self._watch.hear(peer)
+                self.multicast.on_message(peer, message, now_s)
             case Results():
                 if is_long(message):
                     self._out.send.append((peer, Taken(1)))
@@ -282,22 +286,32 @@ class Client:
                 self._on_expelled(event, now_s)
         for given_up in self._inquiries.conclude(self._operations, now_s):
             self._give_up(given_up)
-        is_asked = bool(self.n_in_flight or self._configurations or self._configurations.asked)
+        direct, beside, configurations = self._direct, self._beside, self._configurations
+        is_asked = bool(
+            self._operations
+            or self._requests
+            or direct.is_active
+            or beside
+            or configurations
+            or configurations.asked
+        )
         if self._watch.look(now_s, is_asked=is_asked, is_member=not self._closed):
             self._fail_without_quorum()
         if self._verdict_by_s is not None and now_s >= self._verdict_by_s:
             self._verdict_by_s = None
             self._fail_unstable(self._closed, self.multicast.next_number)
-        self._look_after(now_s)
+        look_at_s = self._look_after(now_s)
         if self._receipts.has_cancelled:
             self._call_off()
-        self._requests.take(self._beside.flush(now_s, self.multicast.lead, self.reachable))
+        if beside or beside.wake_at_s is not None:
+            self._requests.take(beside.flush(now_s, self.multicast.lead, self.reachable))
         self._submit_waiting(now_s)
-        self._send_direct(now_s)
+        if direct.is_active:
+            self._send_direct(now_s)
         self._inquire(now_s)
         # The owners may forget what nobody will ask for.
         lowest = self._operations.lowest(self.multicast.next_number)
-        for message in self._receipts.take(lowest, is_idle=not self._operations):
+        for message in self._receipts.take(lowest, now_s, is_idle=not self._operations):
             self._out.send.extend((peer, message) for peer in self.reachable)
         self._out.send += self._beside.take_to_send()
         self._out.connect += self._reconnects.take_due(now_s)
@@ -310,8 +324,9 @@ class Client:
             protocol.wake_at_s,
             self._inquiries.wake_at_s,
             self._verdict_by_s,
-            self._contact.wake_at_s,
-            self._direct.wake_at_s,
+            look_at_s,
+            self._receipts.wake_at_s,
+            direct.wake_at_s if direct.is_active else None,
             self._beside.wake_at_s,
             self._watch.wake_at_s,
             self._reconnects.wake_at_s,
@@ -358,19 +373,18 @@ class Client:
     # Outcomes.
 
     def _on_results(self, results: Results, now_s: float) -> None:
-        in_parts: list[Rows | Partials] = list(results.partials)
-        self._direct.hear(results, now_s)
-        for rows in results.rows:
-            if self._parts or rows.part or rows.has_more:
-                in_parts.append(rows)
+        if self._direct.is_active:
+            self._direct.hear(results, now_s)
+        pages: tuple[Rows | Partials, ...] = results.rows + results.partials
+        for page in pages:
+            others: Iterable[Answer]
+            if self._parts or page.part or page.has_more or not len(page.number):
+                others = answers_of(page)
             else:
-                reads = self._direct if rows.number.item(0) < 0 else self._operations
-                told, others = reads.on_rows(rows)
+                told, others = (self._direct if page.number.item(0) < 0 else self._operations).on_rows(page)
                 self._take(told)
-                for answer in others:
-                    self._on_answer(results.process, answer)
-        for answer in itertools.chain.from_iterable(map(answers_of, in_parts)):
-            self._on_answer(results.process, answer)
+            for answer in others:
+                self._on_answer(results.process, answer)
         self._on_written(results.written)
         for failed in results.failed:
             self._on_failed(failed)
@@ -408,8 +422,10 @@ class Client:
         for written in pieces:
             told, others = self._operations.on_written(written)
             self._take(told)
-            for operation in self._operations.count(others, Coverage(written.arcs)):
-                self._finish_if_done(operation)
+            for report in others:
+                if operation := self._operations.get(report.number):
+                    operation.count(report, written.arcs)
+                    self._finish_if_done(operation)
 
     def _on_failed(self, failed: Failed) -> None:
         token = self._replicas.take(failed.number)
@@ -505,15 +521,22 @@ class Client:
             self._fail(operation, error)
         self._completions += [Completion(token, error=error) for token in unsent]
 
-    def _look_after(self, now_s: float) -> None:
-        """Wait no more for what a storage process that keeps silent may never confirm or answer."""
+    def _look_after(self, now_s: float) -> float | None:
+        """Check that the storage processes respond while work is pending; return when to check next."""
+        contact = self._contact
         if not (self._operations or self._requests or self._configurations or self._replicas):
-            self._contact.rest()
-            return
-        for peer in self._contact.look(now_s, self.multicast.next_number):
+            # Short pauses keep the schedule, or every blocking call would ping every process.
+            if contact.silent:
+                contact.rest()
+            return None
+        for peer in contact.look(now_s, self.multicast.next_number):
             self._out.send.append((peer, Ping(now_s)))
-        if not self._contact.silent:
-            return
+        if contact.silent:
+            self._fail_silent()
+        return contact.wake_at_s
+
+    def _fail_silent(self) -> None:
+        """Fail the work that an unresponsive storage process may never confirm or answer."""
         for peer in self._contact.silent:
             self._completions += self._replicas.end(peer, "is not responding")
         reason = f"timed out waiting for {', '.join(map(str, sorted(self._contact.silent)))}"
@@ -567,8 +590,7 @@ class Client:
 
     def _inquire(self, now_s: float) -> None:
         """Ask every reachable owner about stable operations that lack an outcome."""
-        owners = self.reachable.keys() | self._storages.keys()
-        question = self._inquiries.look(self._operations, self.reachable, now_s, n_owners=len(owners))
+        question = self._inquiries.look(self._operations, self.reachable, now_s, known=self._storages)
         if question is not None:
             self._out.send.extend((peer, question) for peer in self.reachable)
             self._ask_config()

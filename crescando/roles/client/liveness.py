@@ -348,6 +348,8 @@ class Reconnects:
 
     def take_due(self, now_s: float) -> list[ProcessId]:
         """Give whom to try now."""
+        if not self._due_s:
+            return []
         due = [peer for peer, due_s in self._due_s.items() if now_s >= due_s]
         for peer in due:
             del self._due_s[peer]
@@ -356,4 +358,4 @@ class Reconnects:
     @property
     def wake_at_s(self) -> float | None:
         """When the next one is due."""
-        return min(self._due_s.values(), default=None)
+        return min(self._due_s.values()) if self._due_s else None

@@ -37,6 +37,9 @@ from crescando.types import KeyRange, ProcessId
 ANSWERED_STEP = 256
 """Owners are told when so many more outcomes have arrived, or all."""
 
+ANSWERED_S = 0.05
+"""Minimum interval between such reports of an idle client, which otherwise follow every blocking call."""
+
 
 class Receipts:
     """What one client has told its owners that they may forget.
@@ -49,6 +52,8 @@ class Receipts:
 
     def __init__(self) -> None:
         self.answered = 0
+        self.wake_at_s: float | None = None
+        self._next_s = 0.0
         self._tokens: set[int] = set()
         self._numbers: list[int] = []
 
@@ -75,7 +80,7 @@ class Receipts:
         self._numbers += [operation.number for operation in sent]
         return unsent + more, sent
 
-    def take(self, lowest: int, *, is_idle: bool) -> list[Any]:
+    def take(self, lowest: int, now_s: float, *, is_idle: bool) -> list[Any]:
         """Give what to tell every owner now.
 
         Parameters
@@ -89,8 +94,10 @@ class Receipts:
         if self._numbers:
             messages.append(Forget(tuple(self._numbers)))
             self._numbers = []
-        if lowest > self.answered + ANSWERED_STEP or (is_idle and lowest - 1 > self.answered):
-            self.answered = lowest - 1
+        is_owed = is_idle and lowest - 1 > self.answered
+        self.wake_at_s = self._next_s if is_owed else None
+        if lowest > self.answered + ANSWERED_STEP or (is_owed and now_s >= self._next_s):
+            self.answered, self._next_s, self.wake_at_s = lowest - 1, now_s + ANSWERED_S, None
             messages.append(Answered(self.answered))
         return messages
 
@@ -206,7 +213,7 @@ class Inquiries:
         owners: Collection[ProcessId],
         now_s: float,
         *,
-        n_owners: int,
+        known: Collection[ProcessId],
     ) -> Inquire | None:
         """Give what to ask every owner now, if anything.
 
@@ -216,8 +223,8 @@ class Inquiries:
             All that have no outcome.
         owners : collection of ProcessId
             Those with a session.
-        n_owners : int
-            How many there are, with those that cannot be reached.
+        known : collection of ProcessId
+            All owners, including those that cannot be reached.
         """
         if not operations:
             self.wake_at_s, self._is_suspicious = None, False
@@ -233,7 +240,7 @@ class Inquiries:
             if operation.is_stable and operation.missing and operation.inquiry not in self._open
         ]
         due = [o for o in waiting if self._is_suspicious or now_s >= o.stable_s + self.limits.inquire_s]
-        question = self._ask(due, owners, now_s, n_owners) if due else None
+        question = self._ask(due, owners, now_s, len({*owners, *known})) if due else None
         self._is_suspicious = self._is_suspicious and not due
         later = (o.stable_s + self.limits.inquire_s for o in waiting if o.inquiry not in self._open)
         over = (
@@ -262,6 +269,8 @@ class Inquiries:
 
     def conclude(self, operations: Runs, now_s: float) -> Iterator[GivenUp]:
         """Close the questions that are over; gives what has no hope, the last number first."""
+        if not self._open:
+            return
         over = [
             key
             for key, inquiry in self._open.items()

@@ -20,7 +20,6 @@ from crescando.roles.client.tracking.payload import Packing
 from crescando.roles.client.tracking.records import Asked, Behind, Waiting
 
 _ISOLATION = attrgetter("isolation")
-_LOAD = attrgetter("load")
 
 
 def _isolation_of(asked: Waiting) -> str:
@@ -82,14 +81,16 @@ class Requests:
     def take_together(self, asked: Asked) -> bool:
         """Take requests behind all others if they all go through the order; False if not."""
         requests, n = asked.requests, len(asked)
-        if isinstance(requests, Alike):
+        if type(requests) is Alike:
             if requests.isolation != "sequential":
                 return False
             n_reads = n if requests.shape.kind is READ else 0
         else:
-            if set(map(_ISOLATION, requests)) != {"sequential"} or any(map(_LOAD, requests)):
-                return False
-            n_reads = [request.shape.kind for request in requests].count(READ)
+            n_reads = 0
+            for request in requests:
+                if request.isolation != "sequential" or request.load is not None:
+                    return False
+                n_reads += request.shape.kind is READ
         self._count(n, n_reads)
         self._waiting.append(asked)
         return True

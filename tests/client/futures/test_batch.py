@@ -1,9 +1,8 @@
-"""Operations submitted together: told of many at a time, one by one where somebody waits for one."""
+"""Operations submitted together behave like those submitted one at a time."""
 
 from __future__ import annotations
 
 import asyncio
-import random
 import threading
 from collections import deque
 from typing import Any
@@ -12,7 +11,6 @@ import pytest
 
 import crescando
 from crescando.client.futures import slices as stretches
-from crescando.client.futures.batch import Batch, spans_of
 from crescando.client.futures.pending import Pending
 from crescando.client.store import Session
 from crescando.errors import ClosedError, LostError, RefusedError
@@ -21,73 +19,21 @@ from crescando.types import Position
 from tests.client.backend import EngineBackend
 from tests.client.tables import FLIGHTS
 
-DONE = [ReadInParts(Position(at)) for at in range(8)]
-
-
-def ignored(batch: Batch, place: int) -> None:
-    """Be told of a failure, and do nothing."""
-
-
-@pytest.mark.parametrize("places", [range(2, 6), (2, 3, 4, 5), (5, 2, 3), (0, 7), (7, 0, 1)])
-def test_outcomes_come_to_their_places(places: tuple[int, ...]) -> None:
-    batch = Batch(11, 8, ignored)
-    tokens = range(13, 17) if isinstance(places, range) else [11 + place for place in places]
-
-    told = batch.settle(tokens, [DONE[place] for place in places])
-    batch.settle_stable(tokens)
-
-    assert not told
-    assert [place for place, each in enumerate(batch.outcomes) if each is not None] == sorted(places)
-    assert all(batch.outcomes[place] is DONE[place] for place in places)
-    assert sorted({*range(8)} - set(places)) == list(batch.open())
-    assert [batch.pending(place).stable.done() for place in range(8)] == [p in places for p in range(8)]
-
-
-def test_a_waiter_is_told_whether_he_comes_before_or_after() -> None:
-    batch = Batch(1, 3, ignored)
-    told: list[Pending] = []
-    early = batch.pending(1)
-    early.add_done_callback(told.append)
-
-    assert batch.pending(1) is early
-    for pending in batch.settle((1, 2, 3), DONE[:3]):
-        pending.tell()
-
-    assert told == [early]
-    assert batch.pending(1).result() is early.result() is DONE[1]
-    batch.pending(2).add_done_callback(told.append)
-    assert told[1].result() is DONE[2]
-
-
-def test_a_failure_is_told_to_who_sent_and_who_waits() -> None:
-    failed: list[tuple[Batch, int]] = []
-    batch = Batch(5, 2, lambda *each: failed.append(each))
-    waiting = batch.pending(1)
-
-    assert batch.fail(6, LostError("gone")) == [waiting]
-
-    assert failed == [(batch, 1)]
-    assert isinstance(waiting.exception(), LostError)
-    assert isinstance(batch.pending(1).exception(), LostError)
-    assert batch.outcomes == [None, None]
-    assert list(batch.open()) == [0]
-
 
 def test_no_wait_is_lost_between_two_threads() -> None:
     n = 400
     for _ in range(20):
-        batch = Batch(1, n, ignored)
+        batch = [Pending() for _ in range(n)]
         woken = threading.Semaphore(0)
 
-        def wait(batch: Batch = batch, woken: threading.Semaphore = woken) -> None:
+        def wait(batch: list[Pending] = batch, woken: threading.Semaphore = woken) -> None:
             for place in range(n):
-                batch.pending(place).add_done_callback(lambda _: woken.release())
+                batch[place].add_done_callback(lambda _: woken.release())
 
         waiter = threading.Thread(target=wait)
         waiter.start()
         for start in range(0, n, 40):
-            tokens = range(start + 1, start + 41)
-            Pending.tell_all(batch.settle(tokens, [DONE[0]] * 40))
+            Pending.tell_all(Pending.keep_all(batch[start : start + 40], [ReadInParts(Position(0))] * 40))
         waiter.join()
         assert all(woken.acquire(timeout=60) for _ in range(n))
 
@@ -115,7 +61,7 @@ def test_a_session_that_closes_between_two_stretches_loses_no_handle(monkeypatch
     flights.insert([{"id": n} for n in range(5)]).result()
     submit, n_batches = backend.submit_batch, 0
 
-    def closes(*arguments: Any) -> Batch:
+    def closes(*arguments: Any) -> None:
         nonlocal n_batches
         n_batches += 1
         if n_batches > 1:
@@ -177,31 +123,3 @@ def test_a_batch_that_is_refused_whole_sends_nothing() -> None:
         handles[0].result()
     with pytest.raises(LostError):
         handles[1].result()
-
-
-def test_what_is_told_together_is_cut_where_another_batch_begins() -> None:
-    """Whatever the order, and also where somebody has taken an operation away."""
-    rng = random.Random(11)
-    left, right = (Batch(first, 4, lambda _, __: None) for first in (2, 10))
-    alone = [Pending(number) for number in (7, 8)]
-    operations: dict[int, Any] = {
-        **dict.fromkeys(range(2, 6), left),
-        **dict(zip((7, 8), alone, strict=True)),
-        **dict.fromkeys(range(10, 14), right),
-    }
-    for _ in range(200):
-        tokens = rng.sample(range(2, 14), rng.randrange(1, 12))
-        if rng.random() < 0.6:
-            tokens.sort()
-        found = [operations.get(token) for token in tokens]
-
-        spans = list(spans_of(tokens, found))
-
-        assert [place for start, stop in spans for place in range(start, stop)] == list(range(len(tokens)))
-        for start, stop in spans:
-            if isinstance(found[start], Batch):
-                assert all(each is found[start] for each in found[start:stop])
-            else:
-                assert {type(each) for each in found[start:stop]} == {type(found[start])}
-    assert list(spans_of(range(2, 6), [left] * 4)) == [(0, 4)]
-    assert list(spans_of([4, 5, 10], [left, left, right])) == [(0, 2), (2, 3)]

@@ -61,10 +61,10 @@ def _note(called: list[int], number: int, _: object) -> None:
 def test_an_operation_with_an_outcome_is_stable_and_a_failed_one_only_if_it_was(asked_first: bool) -> None:
     error = RefusedError("no")
     for is_stable, fails in ((False, False), (True, True), (False, True)):
-        pending = Pending(1)
+        pending = Pending(number=1)
         promise = pending.stable if asked_first else None
         if is_stable:
-            pending.settle_stable()
+            Pending.stabilise_all([pending])
         if fails:
             pending.set_exception(error)
         else:
@@ -199,7 +199,7 @@ def test_values_are_filled_quickly_as_they_are_slowly(seed: int) -> None:
     ]
     rng.shuffle(slots)
     slots.append(Slot(INT, None, None, None, False, True, 42))
-    quick = quick_fill(slots, signature, len(signature))
+    quick = quick_fill(slots, signature, range(len(signature)))
     assert quick is not None
     batch = [tuple(rng.choice(values[given]) for given in signature) for _ in range(20)]
     slow: list[Any] = []

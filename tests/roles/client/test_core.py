@@ -738,9 +738,18 @@ def test_owners_are_told_what_has_been_answered() -> None:
     desk.stable(3)
 
     assert not sent(desk.tell(S0, wrote(2, *add(1, 1).ranges)), Answered)
-    output = desk.tell(S0, wrote(3, *add(1, 1).ranges))
+    desk.now_s = desk.tell(S0, wrote(3, *add(1, 1).ranges)).wake_at_s
+    output = desk.flush()
 
     assert {(peer, m.upto) for peer, m in output.send if isinstance(m, Answered)} == {(S0, 3), (S1, 3)}
+
+
+def test_consecutive_blocking_calls_send_nothing_to_storage_processes() -> None:
+    desk = Desk()
+    for number in range(2, 6):
+        outputs = desk.ask(add(1, 1)), desk.stable(number), desk.tell(S0, wrote(number, *add(1, 1).ranges))
+        assert desk.outcome(number) is not None
+        assert number == 2 or not any(output.send for output in outputs)
 
 
 # Expulsion.

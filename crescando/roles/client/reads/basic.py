@@ -180,7 +180,7 @@ class BasicReads:
         """Forget an attempt whose read has its outcome."""
         del self._runs[-number]
 
-    def on_rows(self, rows: Rows) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
         """Take the answers of many reads, none of which has parts; as `Runs.on_rows`."""
         told, others = self._runs.on_rows(msgspec.structs.replace(rows, number=-rows.number))
         return told, [

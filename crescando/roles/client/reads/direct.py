@@ -9,7 +9,7 @@ from __future__ import annotations
 import itertools
 from collections.abc import Callable, Collection, Container, Sequence
 
-from crescando.engine.base import Results, Rows
+from crescando.engine.base import Partials, Results, Rows
 from crescando.errors import ReadLostError
 from crescando.process import earliest
 from crescando.protocol.messages import BasicRefused
@@ -46,10 +46,13 @@ class DirectReads:
     replicas : ReplicaReads
     numbers : iterator of int
         Gives a number for whatever is asked outside the order, each once.
+    is_active : bool
+        False if there are no snapshot or basic reads, so that `flush` has nothing to do.
     """
 
     def __init__(self, me: ProcessId, limits: ClientLimits, config_type: type[Config]) -> None:
         numbers = self.numbers = itertools.count(1)
+        self.is_active = False
         self.replicas = ReplicaReads(numbers)
         self.snapshots = SnapshotReads(
             me,
@@ -68,13 +71,14 @@ class DirectReads:
         """Take reads of one isolation, behind all others of it."""
         reads = self.basics if asked[0][1].isolation == "basic" else self.snapshots
         reads.request(asked, behind)
+        self.is_active = True
 
     def hear(self, results: Results, now_s: float) -> None:
         """Learn how long a process took to answer."""
         self.basics.hear(results, now_s)
         self.snapshots.hear(results, now_s)
 
-    def on_rows(self, rows: Rows) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
         """Take the answers of many reads, none of which has parts; as `Runs.on_rows`."""
         # Those of one kind come together; of the others each is looked at by itself.
         reads = self.snapshots if rows.number.item(0) in self.snapshots else self.basics
@@ -133,6 +137,7 @@ class DirectReads:
             turn.send += [(lead, message) for message in injected]
         lost = ReadLostError(WORN_OUT)
         turn.ended += [Completion(token, error=lost) for token in self.snapshots.take_expired()]
+        self.is_active = len(self) > 0
         return turn
 
     @property

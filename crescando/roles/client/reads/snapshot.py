@@ -19,19 +19,18 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
-from typing import cast
 
 from crescando.engine.base import Partials, Results, Rows
 from crescando.engine.statement.shape import encode_call, encode_parameters, encode_shapes
 from crescando.process import earliest
-from crescando.protocol.requests import Piece, ReadAtOnce, Request
+from crescando.protocol.requests import ReadOutcome, Request
 from crescando.roles.client.reads.retry import Patience
-from crescando.roles.client.tracking.in_flight import InFlight
+from crescando.roles.client.tracking.in_flight import InFlight, coverage
 from crescando.roles.client.tracking.reassembly import Answer, answers_of
 from crescando.roles.client.tracking.records import Behind, Executed, Stable, Waiting
 from crescando.routing.batch import HEADER_BYTES, Message, submission
 from crescando.routing.ecast.messages import Inject, ReadRefused
-from crescando.types import MessageKind, Position, ProcessId, Scope
+from crescando.types import MessageKind, ProcessId
 
 RETRY_S = 0.01
 """Pause before a refused read is sent again; doubled with each refusal of it."""
@@ -147,23 +146,20 @@ class SnapshotReads:
             if attempt is not None:
                 self._patience.answered(now_s - attempt.sent_s)
 
-    def on_rows(self, rows: Rows) -> tuple[list[Stable | Executed], list[Answer]]:
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
         """Take the answers of many reads, none of which has parts; as `Runs.on_rows`."""
         tokens: list[int] = []
-        outcomes: list[ReadAtOnce] = []
+        outcomes: list[ReadOutcome] = []
         others: list[Answer] = []
         for answer in answers_of(rows):
             content, attempt = answer.content, self._attempts.get(-answer.number)
             flight = None if attempt is None else attempt.flight
-            if flight is None or flight.places or not _holds(content.scope, flight.request.ranges):
+            if flight is None or flight.places or coverage(flight.request.ranges, content.scope)[0]:
                 others.append(answer)
                 continue
             self.finish(answer.number)
             tokens.append(flight.token)
-            piece = cast(Piece, content)
-            outcomes.append(
-                ReadAtOnce(piece.scope, piece.block, piece.start, piece.stop, Position(answer.position))
-            )
+            outcomes.append(content)
         # A read's answer proves that its position is one.
         return [Stable(tokens), Executed(tokens, outcomes)] if tokens else [], others
 
@@ -360,14 +356,6 @@ class SnapshotReads:
         # One that has been taken from those that wait has a number to wait for.
         written = reads[0][0].behind.written or 0
         return Inject(submission(messages, shared=encode_shapes(tuple(shapes))), seen, written)
-
-
-def _holds(scope: Scope, ranges: Scope) -> bool:
-    """Say whether a scope holds all of some ranges, if that is seen at once."""
-    if len(ranges) == 1:
-        ((low, high),) = ranges
-        return any(each.low <= low and high <= each.high for each in scope)
-    return scope == ranges
 
 
 def _weight(parameters: bytes) -> int:

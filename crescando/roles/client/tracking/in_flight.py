@@ -8,6 +8,7 @@ duplicate.
 from __future__ import annotations
 
 from collections.abc import Sequence
+from functools import lru_cache
 from typing import Any
 
 import msgspec
@@ -70,7 +71,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
     @property
     def latest(self) -> int:
         """The highest position of what was answered."""
-        return max([self.position, *(place for _, place in self.places)])
+        return max(self.position, *(at for _, at in self.places)) if self.places else self.position
 
     @property
     def is_done(self) -> bool:
@@ -85,28 +86,29 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             # One owner answers all of it; most reads of few rows are answered so.
             self.missing, self.position = (), at
             return bool(scope)
-        missing = list(self.missing)
-        left = subtract(missing, scope)
-        if left == missing:
+        left, fresh = coverage(tuple(self.missing), scope)
+        if not fresh:
             return False
         self.missing = left
         self.position = at
         return True
 
-    def count(self, report: Report, coverage: Coverage) -> None:
+    def count(self, report: Report, arcs: Scope) -> None:
         """Keep what a write did, range by range."""
-        left, fresh = coverage.of(self.missing)
+        left, fresh = coverage(tuple(self.missing), arcs)
         if fresh:
             self.missing, self.position = left, report.position
             counts = report.counts
-            if len(fresh) < len(coverage.arcs):
+            if len(fresh) < len(arcs):
                 counts = tuple(count for count in counts if count.key_range in fresh)
             self.counts = (*self.counts, *counts) if self.counts else counts
 
-    def take(self, answers: Sequence[Piece | Groups]) -> None:
+    def take(self, answers: Sequence[Any]) -> None:
         """Keep what was answered for a scope."""
-        self.pieces = *self.pieces, *(answer for answer in answers if isinstance(answer, Piece))
-        self.groups = *self.groups, *(answer for answer in answers if isinstance(answer, Groups))
+        if type(answers[0]) is Groups:
+            self.groups = *self.groups, *answers
+        else:
+            self.pieces = *self.pieces, *answers
 
     def outcome(self) -> ReadOutcome | WriteOutcome:
         """Give the outcome of an operation that is done.
@@ -117,7 +119,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             If an answer was a failure: that of the smallest key, whoever told it.
         """
         at, places = Position(self.position), tuple(self.places)
-        if len({place for _, place in places}) > 1:
+        if places and len({place for _, place in places}) > 1:
             # What lies before all of them is in every part.
             at = min(place for _, place in places)
         else:
@@ -137,32 +139,20 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             return Completion(self.token, error=error)
 
 
-class Coverage:
-    """What ring arcs cover of what operations lack; worked out once for all that lack the same.
+def coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
+    """Return what remains of `missing` without `arcs`, and those of `arcs` that overlap it."""
+    if len(missing) == 1:
+        ((low, high),) = missing
+        for arc in arcs:
+            if arc.low <= low and high <= arc.high:
+                return (), (arc,)
+    return _coverage(missing, arcs)
 
-    Parameters
-    ----------
-    arcs : tuple of KeyRange
-        Of which some writes are told together.
-    """
 
-    def __init__(self, arcs: tuple[KeyRange, ...]) -> None:
-        self.arcs = arcs
-        self._last: Sequence[KeyRange] | None = None
-        self._found: tuple[Sequence[KeyRange], frozenset[KeyRange]] = (), frozenset()
-
-    def of(self, missing: Sequence[KeyRange]) -> tuple[Sequence[KeyRange], frozenset[KeyRange]]:
-        """Give what is missing still, and which of the arcs cover something of it."""
-        if missing is not self._last:
-            left: list[KeyRange] = list(missing)
-            fresh = set[KeyRange]()
-            for arc in self.arcs:
-                less = subtract(left, (arc,))
-                if less != left:
-                    fresh.add(arc)
-                    left = less
-            self._last, self._found = missing, (tuple(left), frozenset(fresh))
-        return self._found
+@lru_cache(maxsize=256)  # Operations on the whole ring repeat the same few steps.
+def _coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
+    fresh = tuple(arc for arc in arcs if any(arc.low <= high and low <= arc.high for low, high in missing))
+    return tuple(subtract(missing, fresh)), fresh
 
 
 def _key_order(key: tuple[Any, ...]) -> tuple[tuple[int, Any], ...]:

@@ -10,20 +10,15 @@ from __future__ import annotations
 
 from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterator, Sequence
-from itertools import compress, repeat
 
-import numpy as np
-from numpy.typing import NDArray
-
-from crescando.engine.base import Rows
+from crescando.engine.base import Partials, Rows
 from crescando.engine.write_results import Report, Written
 from crescando.process import earliest
-from crescando.protocol.requests import Block, ReadAtOnce, Request, WriteOutcome
-from crescando.roles.client.tracking.in_flight import Coverage, InFlight
-from crescando.roles.client.tracking.reassembly import Answer
+from crescando.protocol.requests import Request, WriteOutcome
+from crescando.roles.client.tracking.in_flight import InFlight, coverage
+from crescando.roles.client.tracking.reassembly import Answer, contents_of
 from crescando.roles.client.tracking.records import Executed, Stable, Waiting
-from crescando.routing.batch import I64, U64
-from crescando.types import Position, Scope
+from crescando.types import FULL_RING, Position, Scope
 
 CLOSED, READ, WRITE, COUNTED, ALONE = range(5)
 """An operation has its outcome or is forgotten; is a read, or a write, of which nothing is known;
@@ -33,7 +28,7 @@ _UNTOUCHED = (READ, WRITE, COUNTED)
 
 _CLOSED = bytes((CLOSED,))
 
-Mask = NDArray[np.bool_]
+_EVERYWHERE = (FULL_RING,)
 
 
 class Run:
@@ -48,16 +43,15 @@ class Run:
     requests : sequence of Request
     states : bytearray
         `READ` or `WRITE` for each.
-    ranges : Scope or None
-        The ring ranges of each of them, if they have the same.
-    ends : (ndarray of uint64, ndarray of uint64) or None
-        The lower and upper end of the one ring range of each of them, if none has more.
+    ranges : sequence of Scope
+        The key ranges of each.
     """
 
     __slots__ = (
-        "ends",
         "first",
         "is_stable_upto",
+        "last",
+        "n_open",
         "outcomes",
         "ranges",
         "requests",
@@ -72,56 +66,18 @@ class Run:
         tokens: Sequence[int],
         requests: Sequence[Request],
         states: bytearray,
-        ranges: Scope | None,
-        ends: tuple[U64, U64] | None = None,
+        ranges: Sequence[Scope],
     ) -> None:
-        self.first = first
+        self.first, self.last = first, first + len(states) - 1
         self.tokens = tokens
         self.requests = requests
         self.states = states
         self.ranges = ranges
-        self.ends = ends
+        self.n_open = len(states)
         self.is_stable_upto = first - 1
         self.stable_s = 0.0
         self.outcomes: dict[int, WriteOutcome] = {}
         """Of writes that lack only to be stable, by place."""
-
-    @property
-    def last(self) -> int:
-        """The number of its last message."""
-        return self.first + len(self.states) - 1
-
-    def tokens_of(self, places: Sequence[int]) -> Sequence[int]:
-        """Give what the user calls some operations; `places` ascend."""
-        if places[-1] - places[0] == len(places) - 1:
-            return self.tokens[places[0] : places[-1] + 1]
-        tokens = self.tokens
-        return [tokens[place] for place in places]
-
-    def close(self, places: Sequence[int]) -> None:
-        """Forget operations; `places` ascend."""
-        states, n = self.states, len(places)
-        if places[-1] - places[0] == n - 1:
-            states[places[0] : places[-1] + 1] = _CLOSED * n
-        else:
-            for place in places:
-                states[place] = CLOSED
-
-    def are(self, state: int, places: I64) -> Mask:
-        """Say which operations are in a state."""
-        found: Mask = np.frombuffer(self.states, np.uint8)[places] == state
-        return found
-
-    def lie_in(self, scope: Scope, places: I64) -> Mask:
-        """Say which operations touch nothing outside a scope, of those of which that is seen at once."""
-        if self.ranges is not None:
-            return np.full(len(places), self.ranges == scope)
-        lying = np.zeros(len(places), np.bool_)
-        if self.ends is not None:
-            low, high = self.ends[0][places], self.ends[1][places]
-            for key_range in scope:
-                lying |= (low >= np.uint64(key_range.low)) & (high <= np.uint64(key_range.high))
-        return lying
 
 
 class Runs:
@@ -198,7 +154,8 @@ class Runs:
             raise KeyError(number)
         self._records.pop(number, None)
         run.outcomes.pop(number - run.first, None)
-        self._close(run, (number - run.first,))
+        run.states[number - run.first] = CLOSED
+        self._closed(run, 1)
 
     def values(self) -> list[InFlight]:
         """Give the record of each operation."""
@@ -262,10 +219,10 @@ class Runs:
         self._records[number] = record
         return record
 
-    def _close(self, run: Run, places: Sequence[int]) -> None:
-        run.close(places)
-        self._n -= len(places)
-        if not run.states.strip(_CLOSED):
+    def _closed(self, run: Run, n: int) -> None:
+        self._n -= n
+        run.n_open -= n
+        if not run.n_open:
             at = bisect_left(self._firsts, run.first)
             del self._runs[at], self._firsts[at]
 
@@ -296,137 +253,117 @@ class Runs:
                     for place, state in enumerate(states, start)
                     if state == ALONE
                 ]
-            concerned: Sequence[int] = range(start, stop)
+            tokens = run.tokens[start:stop]
             if CLOSED in states or ALONE in states:
-                concerned = [place for place, state in enumerate(states, start) if state in _UNTOUCHED]
-            if concerned:
-                told.append(Stable(run.tokens_of(concerned)))
+                tokens = [token for token, state in zip(tokens, states, strict=True) if state in _UNTOUCHED]
+            if tokens:
+                told.append(Stable(tokens))
             if COUNTED in states:
                 counted = [place for place, state in enumerate(states, start) if state == COUNTED]
-                outcomes = [run.outcomes.pop(place) for place in counted]
-                told.append(Executed(run.tokens_of(counted), outcomes))
-                self._close(run, counted)
+                outcomes = list(map(run.outcomes.pop, counted))
+                told.append(Executed([run.tokens[place] for place in counted], outcomes))
+                run.states[start:stop] = states.replace(bytes((COUNTED,)), _CLOSED)
+                self._closed(run, len(counted))
         return told, records
 
-    def on_rows(self, rows: Rows) -> tuple[list[Stable | Executed], list[Answer]]:
-        """Take the answers of many reads, none of which has parts.
+    def _by_run(self, numbers: list[int]) -> Iterator[tuple[Run | None, int, int]]:
+        """Split numbers into slices that belong to one run each, or to none."""
+        start, is_sorted = 0, numbers == sorted(numbers)
+        while start < len(numbers):
+            run = self._run_of(numbers[start])
+            stop = bisect_right(numbers, run.last, start) if run and is_sorted else start + 1
+            yield run, start, stop
+            start = stop
+
+    def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
+        """Take the results of many reads, none of which has several pages.
 
         Returns
         -------
         list of Stable and Executed
-            What is to be told of reads of which this is all.
+            The events of the reads that are now complete.
         list of Answer
-            Those that must be looked at one by one.
+            The results that must be handled one at a time.
         """
-        numbers, positions, n = rows.number.tolist(), rows.position.tolist(), len(rows.number)
-        scopes, offsets = rows.scopes, rows.offsets.tolist()
-        block = Block(rows.names, rows.columns)
-        scopes_of = repeat(scopes[0]) if len(scopes) == 1 else map(scopes.__getitem__, rows.scope.tolist())
-        answers = list(map(ReadAtOnce, scopes_of, repeat(block), offsets[:-1], offsets[1:], positions))
-        told: list[Stable | Executed] = []
+        numbers, contents = rows.number.tolist(), contents_of(rows)
+        is_everywhere = rows.scopes == (_EVERYWHERE,)
         others: list[int] = []
-        start = 0
-        if not _ascend(rows.number):
-            others += range(n)
-            start = n
-        while start < n:
-            run = self._run_of(numbers[start])
+        tokens: list[int] = []
+        unstable: list[int] = []
+        for run, start, stop in self._by_run(numbers):
             if run is None:
                 others.append(start)
-                start += 1
                 continue
-            stop = bisect_right(numbers, run.last, start)
-            places = rows.number[start:stop] - run.first
-            whole = run.are(READ, places)
-            for index, scope in enumerate(scopes):
-                whole &= run.lie_in(scope, places) | (rows.scope[start:stop] != index)
-            outcomes = answers[start:stop]
-            if not whole.all():
-                others += (start + np.flatnonzero(~whole)).tolist()
-                outcomes, places = list(compress(outcomes, whole.tolist())), places[whole]
-            if outcomes:
-                told += self._end(run, places.tolist(), outcomes)
-            start = stop
-        return told, [
-            Answer(numbers[place], positions[place], answers[place], 0, has_more=False) for place in others
-        ]
-
-    def _end(
-        self, run: Run, places: Sequence[int], outcomes: list[ReadAtOnce]
-    ) -> Iterator[Stable | Executed]:
-        tokens = run.tokens_of(places)
-        n_stable = bisect_left(places, run.is_stable_upto + 1 - run.first)
-        if n_stable < len(places):
-            # A read's answer proves that its message is ordered on a majority.
-            yield Stable(tokens[n_stable:])
-        yield Executed(tokens, outcomes)
-        self._close(run, places)
-
-    def count(self, reports: Sequence[Report], coverage: Coverage) -> Iterator[InFlight]:
-        """Keep what writes did, one by one; gives the records of those that have no outcome."""
-        for report in reports:
-            record = self.get(report.number)
-            if record is not None:
-                record.count(report, coverage)
-                yield record
+            first, states, n_before = run.first, run.states, len(tokens)
+            low, n = numbers[start] - first, stop - start
+            if (
+                is_everywhere
+                and states.count(READ, low, low + n) == n
+                and numbers[start:stop] == list(range(first + low, first + low + n))
+            ):
+                states[low : low + n] = _CLOSED * n
+                tokens += run.tokens[low : low + n]
+                unstable += run.tokens[max(low, run.is_stable_upto + 1 - first) : low + n]
+            else:
+                for index in range(start, stop):
+                    place = numbers[index] - first
+                    if states[place] == READ and (
+                        is_everywhere or not coverage(run.ranges[place], contents[index].scope)[0]
+                    ):
+                        states[place] = CLOSED
+                        tokens.append(run.tokens[place])
+                        if numbers[index] > run.is_stable_upto:
+                            unstable.append(tokens[-1])
+                    else:
+                        others.append(index)
+            self._closed(run, len(tokens) - n_before)
+        # A read's result proves that a majority has ordered its message.
+        told: list[Stable | Executed] = [Stable(unstable)] if unstable else []
+        if not others:
+            return [*told, Executed(tokens, contents)] if tokens else [], []
+        if tokens:
+            excluded = set(others)
+            told.append(Executed(tokens, [each for at, each in enumerate(contents) if at not in excluded]))
+        return told, [Answer(numbers[at], contents[at].position, contents[at]) for at in others]
 
     def on_written(self, written: Written) -> tuple[list[Executed], list[Report]]:
-        """Take what many writes did.
+        """Take the results of many writes.
 
         Returns
         -------
         list of Executed
-            What is to be told of writes of which this is all, and that are stable.
+            The events of the writes that are now complete and stable.
         list of Report
-            What must be looked at one by one.
+            The results that must be handled one at a time.
         """
-        told: list[Executed] = []
+        reports, arcs = list(written.reports()), written.arcs
         others: list[Report] = []
-        reports, coverage = list(written.reports()), Coverage(written.arcs)
-        numbers = np.array([report.number for report in reports], np.int64)
-        if not _ascend(numbers):
-            return told, reports
-        start = 0
-        while start < len(reports):
-            run = self._run_of(int(numbers[start]))
+        tokens: list[int] = []
+        outcomes: list[WriteOutcome] = []
+        ranges: Scope | None = None
+        left: Scope = ()
+        fresh, is_everywhere = arcs, arcs == _EVERYWHERE
+        for run, start, stop in self._by_run([report.number for report in reports]):
             if run is None:
                 others.append(reports[start])
-                start += 1
                 continue
-            stop = int(np.searchsorted(numbers, run.last, side="right"))
-            some, places = reports[start:stop], numbers[start:stop] - run.first
-            whole = run.are(WRITE, places)
-            if run.ranges is not None:
-                whole &= _is_all(run.ranges, coverage)
-            else:
-                # The counts of one that touches several arcs may be of more than it asked for.
-                whole &= len(written.arcs) == 1
-                whole &= run.lie_in(written.arcs, places)
-            if not whole.all():
-                others += compress(some, (~whole).tolist())
-                some, places = list(compress(some, whole.tolist())), places[whole]
-            if some:
-                told += self._end_writes(run, some, places.tolist())
-            start = stop
-        return told, others
-
-    def _end_writes(self, run: Run, reports: list[Report], places: list[int]) -> Iterator[Executed]:
-        outcomes = [WriteOutcome(Position(report.position), report.counts) for report in reports]
-        n_stable = bisect_left(places, run.is_stable_upto + 1 - run.first)
-        for place, outcome in zip(places[n_stable:], outcomes[n_stable:], strict=True):
-            run.states[place] = COUNTED
-            run.outcomes[place] = outcome
-        if n_stable:
-            yield Executed(run.tokens_of(places[:n_stable]), outcomes[:n_stable])
-            self._close(run, places[:n_stable])
-
-
-def _ascend(numbers: I64) -> bool:
-    """Say whether each number is above the one before."""
-    return bool((numbers[1:] > numbers[:-1]).all())
-
-
-def _is_all(ranges: Scope, coverage: Coverage) -> bool:
-    """Say whether some arcs are everything that writes of some ring ranges touch."""
-    left, fresh = coverage.of(ranges)
-    return not left and len(fresh) == len(coverage.arcs)
+            states, n_before = run.states, len(tokens)
+            for report in reports[start:stop]:
+                place, counts = report.number - run.first, report.counts
+                if not is_everywhere and run.ranges[place] is not ranges:
+                    ranges = run.ranges[place]
+                    left, fresh = coverage(ranges, arcs)
+                if left or not fresh or states[place] != WRITE:
+                    others.append(report)
+                    continue
+                if len(fresh) < len(arcs):
+                    counts = tuple([count for count in counts if count.key_range in fresh])
+                outcome = WriteOutcome(Position(report.position), counts)
+                if report.number > run.is_stable_upto:
+                    states[place], run.outcomes[place] = COUNTED, outcome
+                else:
+                    states[place] = CLOSED
+                    tokens.append(run.tokens[place])
+                    outcomes.append(outcome)
+            self._closed(run, len(tokens) - n_before)
+        return [Executed(tokens, outcomes)] if tokens else [], others

@@ -7,15 +7,16 @@ it ends between them the answer is lost, and what had come of it is forgotten.
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from itertools import repeat
+
+import msgspec
 
 from crescando.engine.base import Partials, Rows
-from crescando.protocol.requests import Block, Groups, Piece
+from crescando.protocol.requests import Block, GroupBlock, Groups, Piece, ReadAtOnce
 from crescando.types import ProcessId
 
 
-@dataclass(frozen=True, slots=True)
-class Answer:
+class Answer(msgspec.Struct, frozen=True, gc=False):
     """What one read is answered, or a part of it.
 
     Attributes
@@ -31,28 +32,28 @@ class Answer:
 
     number: int
     position: int
-    content: Piece | Groups
-    part: int
-    has_more: bool
+    content: ReadAtOnce | Groups
+    part: int = 0
+    has_more: bool = False
 
 
-def answers_of(answers: Rows | Partials) -> Iterator[Answer]:
-    """Give each read's answer."""
-    block = Block(answers.names, answers.columns) if isinstance(answers, Rows) else None
-    numbers, positions = answers.number.tolist(), answers.position.tolist()
-    scopes, last = answers.scope.tolist(), len(numbers) - 1
-    for index, number in enumerate(numbers):
-        content = _content(answers, block, index, scopes[index])
-        part = 0 if index else answers.part
-        yield Answer(number, positions[index], content, part, answers.has_more and index == last)
+def contents_of(page: Rows | Partials) -> list[ReadAtOnce | Groups]:
+    """Return each read's share of a result page, without slicing any column."""
+    scopes, offsets, positions = page.scopes, page.offsets.tolist(), page.position.tolist()
+    scope = repeat(scopes[0]) if len(scopes) == 1 else map(scopes.__getitem__, page.scope.tolist())
+    if isinstance(page, Partials):
+        return list(map(Groups, scope, repeat(GroupBlock(page)), range(len(positions)), positions))
+    return list(
+        map(ReadAtOnce, scope, repeat(Block(page.names, page.columns)), offsets, offsets[1:], positions)
+    )
 
 
-def _content(answers: Rows | Partials, block: Block | None, index: int, scope: int) -> Piece | Groups:
-    if isinstance(answers, Partials):
-        return Groups(answers.scopes[scope], *answers.of_read(index))
-    assert block is not None
-    start, stop = int(answers.offsets[index]), int(answers.offsets[index + 1])
-    return Piece(answers.scopes[scope], block, start, stop)
+def answers_of(page: Rows | Partials) -> Iterator[Answer]:
+    """Yield each read's answer."""
+    numbers = page.number.tolist()
+    for index, content in enumerate(contents_of(page)):
+        has_more = page.has_more and index == len(numbers) - 1
+        yield Answer(numbers[index], content.position, content, 0 if index else page.part, has_more)
 
 
 class Parts:
@@ -66,6 +67,8 @@ class Parts:
 
     def join(self, process: ProcessId, answer: Answer) -> list[Piece | Groups] | None:
         """Take one part; gives them all with the last one, in order."""
+        if not (self._of or answer.part or answer.has_more):
+            return [answer.content]
         key = process, answer.number, answer.position
         known = self._of.pop(key, [])
         if len(known) != answer.part:

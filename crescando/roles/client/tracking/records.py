@@ -99,11 +99,7 @@ class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
         """Give them one by one."""
         return list(zip(self.tokens, self.requests, strict=True))
 
-    def after(self, n: int) -> Asked:
-        """Give those behind the first n."""
-        return Asked(self.tokens[n:], self.requests[n:])
-
 
 def n_requests(asked: Waiting | Asked) -> int:
     """Give how many requests there are."""
-    return len(asked) if isinstance(asked, Asked) else 1
+    return len(asked.tokens) if isinstance(asked, Asked) else 1

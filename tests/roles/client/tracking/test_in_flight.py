@@ -54,7 +54,7 @@ def test_a_scope_that_covers_nothing_new_is_a_duplicate() -> None:
     assert flight.cover((KeyRange(0, 4),), 7)
     assert not flight.cover((KeyRange(0, 4),), 8)
     assert not flight.cover((KeyRange(50, 60),), 9)
-    assert (flight.position, flight.missing) == (7, [KeyRange(5, 9)])
+    assert (flight.position, flight.missing) == (7, (KeyRange(5, 9),))
 
 
 def test_a_read_is_done_when_covered_and_a_write_when_stable_too() -> None:

@@ -181,7 +181,7 @@ def test_keyed_operations_get_no_records_where_one_answer_is_all(monkeypatch: py
 def test_a_write_that_is_told_with_others_waits_until_it_is_stable() -> None:
     runs = Runs()
     request = msgspec.structs.replace(add(1, 1), ranges=(FULL_RING,))
-    runs.add(Run(2, [0, 1, 2], [request] * 3, bytearray((WRITE,) * 3), request.ranges))
+    runs.add(Run(2, [0, 1, 2], [request] * 3, bytearray((WRITE,) * 3), [request.ranges] * 3))
     assert runs.on_stable(2, 0.0) == ([Stable([0])], [])
 
     told, others = runs.on_written(join_written([written(number, FULL_RING) for number in (2, 3, 4)]))
@@ -198,7 +198,7 @@ def test_a_write_that_is_told_with_others_waits_until_it_is_stable() -> None:
 def test_a_read_that_is_answered_before_it_is_stable_is_told_stable_first() -> None:
     runs = Runs()
     request = read_all()
-    runs.add(Run(2, [0, 1], [request] * 2, bytearray((READ,) * 2), request.ranges))
+    runs.add(Run(2, [0, 1], [request] * 2, bytearray((READ,) * 2), [request.ranges] * 2))
 
     (stable, executed), others = runs.on_rows(rows(2, (FULL_RING,), 7, at=10).rows[0])
 
@@ -212,7 +212,7 @@ def test_a_run_is_found_by_number_and_forgotten_when_it_is_over() -> None:
     request = read_all()
     for first in (2, 5, 9):
         tokens = range(first * 10, first * 10 + 3)
-        runs.add(Run(first, tokens, [request] * 3, bytearray((READ, WRITE, READ)), request.ranges))
+        runs.add(Run(first, tokens, [request] * 3, bytearray((READ, WRITE, READ)), [request.ranges] * 3))
 
     assert list(runs) == [2, 3, 4, 5, 6, 7, 9, 10, 11]
     assert runs.get(8) is None
@@ -243,14 +243,14 @@ def test_messages_made_together_are_those_made_one_by_one() -> None:
         )
         assert sent.ranges_of(place) == request.ranges
     assert packing.run(7).states == bytes((WRITE, READ, WRITE, WRITE, READ, WRITE)) * 3
-    assert packing.run(7).ranges is None
+    assert packing.run(7).ranges == [request.ranges for request in requests]
 
 
 @pytest.mark.parametrize("bytes_max", [1, 40, 200, 10_000])
 def test_a_submission_is_full_after_the_message_that_fills_it(bytes_max: int) -> None:
     waiting = deque(enumerate([add(n, n) for n in range(700)]))
     sizes = [len(encode_call(0, encode_parameters(r.shape, r.parameters))) for _, r in waiting]
-    expected, so_far = 0, 0
+    expected, so_far = 1, sizes[0] + len(add(0, 0).shape.encode())
     while so_far < bytes_max and expected < 650:
         so_far += sizes[expected]
         expected += 1
@@ -273,7 +273,7 @@ def test_offsets_do_not_depend_on_how_many_are_taken_at_once(counts: tuple[int, 
 def test_writes_told_with_arcs_that_are_not_theirs_are_looked_at_one_by_one() -> None:
     runs = Runs()
     request = add(1, 1)
-    runs.add(Run(2, (2, 3), (request, request), bytearray((WRITE, WRITE)), request.ranges))
+    runs.add(Run(2, (2, 3), (request, request), bytearray((WRITE, WRITE)), [request.ranges] * 2))
 
     told, others = runs.on_written(written(2, KeyRange(0, 5)))
 
