@@ -20,12 +20,14 @@ import msgspec
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import UNITS_MAX
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.decimals import write
 from crescando.engine.expressions.distinct import best_rows, factorise, words
 from crescando.engine.expressions.values import Value, concatenate, from_column, one_zero, to_column
+from crescando.engine.kernels.reducing import FLOAT_LIMBS, float_digits, float_totals
 from crescando.engine.statement.functions import aggregate_type
 from crescando.engine.statement.shape import Aggregate, Column
 from crescando.errors import ReadFailedError
@@ -41,9 +43,6 @@ _SCALE = 1_074 + 53
 
 _COUNT, _NAN, _PLUS, _MINUS = 252, 253, 254, 255
 """Limbs that are none: entries that count values, NaN, +inf and -inf."""
-
-_CELLS = 72
-"""Limbs that one float can touch; a multiple for numbering (group, limb)."""
 
 _CARRY_MIN = 1 << 40
 """Digits from here on are carried, so that a million of them can still be added."""
@@ -83,7 +82,7 @@ class States(msgspec.Struct, frozen=True, array_like=True):
 
     def of_groups(self, start: int, stop: int) -> States:
         """Give the states of groups ``start:stop``, numbered from 0."""
-        low, high = np.searchsorted(self.group, (start, stop)).tolist()
+        low, high = self.group.searchsorted((start, stop)).tolist()
         return States(
             self.function,
             self.type,
@@ -157,8 +156,7 @@ class Accumulator:
             Number that group 0 of these rows has among all.
         """
         if value is not None and value.valid is not None:
-            rows = value.valid.nonzero()[0]
-            groups, value = groups[rows], value.take(rows)
+            groups, value = groups[value.valid], Value(value.type, value.data[value.valid], pool=value.pool)
         if len(groups) == 0:
             return
         if self.keeps_values:
@@ -175,6 +173,19 @@ class Accumulator:
                         self._add_integers(groups[some], n_groups, value.data[some].astype(np.int64), first)
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
+
+    def add_totals(self, counts: I64, sums: I64 | None) -> None:
+        """Add the number of values in each group, and their integer sum."""
+        self._emit(counts, _COUNT, 0)
+        if sums is not None:
+            self._emit(sums & _MASK, 0, 0)
+            self._emit(sums >> _LIMB, 1, 0)
+
+    def add_float_totals(self, sums: I64, first: int = 0) -> None:
+        """Add the result of `float_totals`, whose group 0 has the number `first` here."""
+        cells = sums.nonzero()[0]
+        group, limbs = np.divmod(cells, FLOAT_LIMBS)
+        self._hold(group + first, limbs.astype(np.uint8), sums[cells], None)
 
     def add_states(self, states: States, first: int) -> None:
         """Add partial states, whose group 0 has the number `first` here.
@@ -201,10 +212,11 @@ class Accumulator:
 
     def renumber(self, numbers: I64) -> None:
         """Give groups new numbers: group i becomes ``numbers[i]``, or is dropped if that is below 0."""
+        drops = np.count_nonzero(numbers < 0)
         for place, piece in enumerate(self._groups):
             group = numbers[piece]
             self._groups[place] = group
-            if len(group) and int(group.min()) < 0:
+            if drops:
                 kept = (group >= 0).nonzero()[0]
                 self._groups[place] = group[kept]
                 if self.keeps_values:
@@ -213,7 +225,8 @@ class Accumulator:
                     self._limbs[place] = self._limbs[place][kept]
                     self._digits[place] = self._digits[place][kept]
         self._n_pending, self._n_reduced = sum(map(len, self._groups)), 0
-        self._reduce()
+        if self._n_pending > _PENDING_MIN:
+            self._reduce()
 
     def groups(self) -> I64:
         """Give the group of each entry, ascending."""
@@ -244,7 +257,9 @@ class Accumulator:
     def _emit(self, digits: NDArray[Any], limb: int, first: int) -> None:
         """Hold one entry per group that has something to add."""
         group = digits.nonzero()[0]
-        self._hold(group + first, np.full(len(group), limb, np.uint8), digits[group].astype(np.int64), None)
+        if len(group):
+            limbs = np.full(len(group), limb, np.uint8)
+            self._hold(group + first, limbs, digits[group].astype(np.int64), None)
 
     def _add_integers(self, groups: I64, n_groups: int, numbers: I64, first: int) -> None:
         largest = max(int(numbers.max()), -int(numbers.min()))
@@ -271,21 +286,15 @@ class Accumulator:
             groups, numbers = groups[finite], numbers[finite]
             if len(groups) == 0:
                 return
-        fractions, exponents = np.frexp(np.abs(numbers))
-        mantissa = (fractions * float(1 << 53)).astype(np.int64)
-        shift = exponents.astype(np.int64) + (_SCALE - 53)
-        by = shift & np.int64(_LIMB - 1)
-        low = (mantissa & np.int64(_MASK)) << by
-        high = ((mantissa >> np.int64(_LIMB)) << by) + (low >> np.int64(_LIMB))
-        sign = np.where(numbers < 0, -1.0, 1.0)
-        rows, cells = factorise([groups * _CELLS + (shift >> np.int64(5))])
-        group = groups[rows] + first
-        limbs = (shift[rows] >> np.int64(5)).astype(np.uint8)
-        for place, digits in enumerate(
-            (low & np.int64(_MASK), high & np.int64(_MASK), high >> np.int64(_LIMB))
-        ):
-            sums = np.bincount(cells, digits * sign).astype(np.int64)
-            self._hold(group, limbs + np.uint8(place), sums, None)
+        if n_groups * FLOAT_LIMBS <= 8 * len(numbers):
+            sums = kernels.selected(float_totals)(np.require(groups, np.int64, "CW"), numbers, n_groups)
+            self.add_float_totals(sums, first)
+            return
+        limbs, digits = float_digits(numbers)
+        rows, cells = factorise([groups * FLOAT_LIMBS + limbs])
+        for place, digit in enumerate(digits):
+            sums = np.bincount(cells, digit).astype(np.int64)
+            self._hold(groups[rows] + first, (limbs[rows] + place).astype(np.uint8), sums, None)
 
     def _add_values(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
         value = one_zero(value)  # Whichever was met first.
@@ -339,6 +348,12 @@ def _add_up(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64]:
     if len(kept) < len(digits):
         cells, digits = cells[kept], digits[kept]
     return cells >> np.int64(8), (cells & np.int64(255)).astype(np.uint8), digits.copy()
+
+
+def count_states(counts: I64) -> States:
+    """Return the states of count(*), given the count of each group."""
+    group = counts.nonzero()[0]
+    return States("count", DataType.INT64, group, np.full(len(group), _COUNT, np.uint8), counts[group])
 
 
 def accumulator_of(aggregate: Aggregate) -> Accumulator:

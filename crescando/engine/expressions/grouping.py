@@ -15,7 +15,13 @@ from itertools import pairwise
 import numpy as np
 
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.aggregate import States, accumulator_of, merge_states
+from crescando.engine.expressions.aggregate import (
+    Accumulator,
+    States,
+    accumulator_of,
+    count_states,
+    merge_states,
+)
 from crescando.engine.expressions.distinct import factorise, words
 from crescando.engine.expressions.values import Value, concatenate, from_column, one_zero, to_column
 from crescando.engine.statement.shape import Aggregate, Column
@@ -47,6 +53,9 @@ class Grouping:
         self._n_groups = 0 if n_keys else n_operations
         self._n_compacted = 0
         self._n_checked = 0
+        only_counts = not n_keys and all(aggregate.term is None for aggregate in aggregates)
+        self.counts = np.zeros(n_operations, np.int64) if only_counts else None
+        """The rows of each read if it is an ungrouped count(*), which needs no accumulator."""
 
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
         """Add rows.
@@ -59,6 +68,9 @@ class Grouping:
         values : sequence of Value or None, shape (n,)
             The aggregates' arguments, without errors; None for count(*).
         """
+        if self.counts is not None:
+            self.counts += np.bincount(operations, minlength=self._n_operations)
+            return
         if not self._n_keys:
             for accumulator, value in zip(self._accumulators, values, strict=True):
                 accumulator.add(operations, self._n_operations, value)
@@ -71,8 +83,21 @@ class Grouping:
         self._n_groups += len(rows)
         self._compact_if_many()
 
+    def add_groups(self, operations: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
+        """Add the same distinct, already aggregated groups to each of some reads."""
+        for operation in operations.tolist():
+            for accumulator, other in zip(self._accumulators, accumulators, strict=True):
+                accumulator.join(other, self._n_groups if keys else operation)
+            if keys:
+                self._operations.append(np.full(len(keys[0].data), operation))
+                self._keys.append(keys)
+                self._n_groups += len(keys[0].data)
+                self._compact_if_many()
+
     def join(self, others: Grouping) -> None:
         """Add the groups of the same reads that were counted elsewhere."""
+        if self.counts is not None and others.counts is not None:
+            self.counts += others.counts
         first = self._n_groups if self._n_keys else 0
         for accumulator, other in zip(self._accumulators, others._accumulators, strict=True):
             accumulator.join(other, first)
@@ -150,6 +175,10 @@ class Grouping:
         keys : list of Value, empty if nothing was grouped
         states : list of States
         """
+        if self.counts is not None:
+            counts = np.zeros(n_places + 1, np.int64)
+            counts[np.maximum(place, -1)] = self.counts
+            return np.arange(n_places + 1), [], [count_states(counts[:-1])] * len(self._accumulators)
         self._compact()
         offsets = self._number(place, n_places, keeps_operations=False)
         keys = self._keys[0] if self._keys else []
@@ -192,6 +221,8 @@ def merge_groups(
     keys : list of Column, each of `n_groups` rows
     states : list of States
     """
+    if len(pieces) == 1 and pieces[0][0] == 1:
+        return 1, list(pieces[0][1]), list(pieces[0][2])
     lengths = [n_groups for n_groups, _, _ in pieces]
     starts = np.cumsum([0, *lengths])
     first = pieces[0][1]

@@ -179,14 +179,14 @@ def from_column(column: Column) -> Value:
 def to_column(value: Value) -> Column:
     """Give a value without errors as a `Column` of its own, with the used texts only."""
     valid = value.valid
-    if valid is not None and valid.all():
+    if valid is not None and np.count_nonzero(valid) == len(valid):
         valid = None
     data = value.data
     if valid is not None:
         data = np.where(valid, data, np.zeros(1, data.dtype))
-    if not value.type.is_textual:
+    pool = value.pool
+    if pool is None or not value.type.is_textual:
         return Column(value.type, np.ascontiguousarray(data, PHYSICAL[value.type]), valid)
-    pool = value.strings()
     used, codes = kernels.active().number_codes(np.ascontiguousarray(data, np.int32), len(pool))
     return Column(value.type, codes, valid, pool.take(used))
 

@@ -16,23 +16,25 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, pairwise
-from typing import Any
 
 import numpy as np
-from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.encoded import Lane, Packed
+from crescando.engine.columns.encoded import Packed
+from crescando.engine.columns.frame_of_reference import Narrowed
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
+from crescando.engine.kernels import reducing
 from crescando.engine.parallel import IN_TURN, Workers, worth
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX
 from crescando.engine.statement.shape import ColumnRef, Sort, Term
 from crescando.engine.storage.segment import Block
 
 _PENDING_MIN = 1 << 14
+
+_KERNEL_ROWS = 128
+"""NumPy indexing copies fewer rows than this faster than a kernel call."""
 
 
 @dataclass(slots=True)
@@ -55,15 +57,6 @@ class _Piece:
     block: Block | None = None
     rows: I64 | None = None
 
-    def column(self, output: int, column_id: int) -> tuple[Lane, Lane | None, Pool | None]:
-        """Give a column among the outputs: data, where they are valid, and the pool; at `rows`, if any."""
-        if self.block is None:
-            value = self.values[output]
-            assert value is not None
-            return value.data, value.valid, value.pool
-        segment = self.block.segment
-        return segment.data[column_id], segment.valid.get(column_id), self.block.pools.get(column_id)
-
     def keep(self, kept: Mask) -> _Piece:
         """Give some of the rows."""
         return _Piece(
@@ -85,7 +78,6 @@ class AllRows:
 
     def __init__(self, terms: Sequence[Term]) -> None:
         self._terms = terms
-        self._row_bytes = sum(PHYSICAL[term.type].itemsize + 1 for term in terms)
         self._pieces: list[_Piece] = []
         self._n_pending = 0
         self._n_checked = 0
@@ -125,14 +117,15 @@ class AllRows:
         Looks only when all reads together have grown to twice what they were.
         """
         n_rows = self._n_pending
-        if n_rows <= 2 * self._n_checked:
+        if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= ANSWER_BYTES_MAX:
             return []
+        row_bytes = sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
         # Never more than what is weighed at the end: who is told depends on no layout.
-        if n_rows * self._row_bytes <= ANSWER_BYTES_MAX:
+        if n_rows * row_bytes <= ANSWER_BYTES_MAX:
             return []
         self._n_checked = n_rows
         counts = np.bincount(self._operations())
-        found = (counts * self._row_bytes > ANSWER_BYTES_MAX).nonzero()[0]
+        found = (counts * row_bytes > ANSWER_BYTES_MAX).nonzero()[0]
         return [int(operation) for operation in found]
 
     def drop(self, operations: Sequence[int]) -> None:
@@ -158,28 +151,35 @@ class AllRows:
         """
         if not self._pieces:
             return np.zeros(n_places + 1, np.int64), []
-        self._unite()
+        if len(self._pieces) > 1:
+            self._unite()
         at, offsets = kernels.active().group_places(place[self._operations()], n_places)
-        n_rows = int(offsets[-1])
+        return offsets, self._gather(range(len(self._terms)), at, int(offsets[-1]), workers)
+
+    def _gather(
+        self, outputs: Sequence[int], at: I64, n_rows: int, workers: Workers = IN_TURN
+    ) -> list[Value]:
+        """Return some outputs with pending row i at ``at[i]``; rows placed at `n_rows` are left out."""
         rooms = [
-            self._room(output, term.column, n_rows) if isinstance(term, ColumnRef) else None
-            for output, term in enumerate(self._terms)
+            (output, term.column, self._room(output, term, n_rows))
+            for output in outputs
+            if isinstance(term := self._terms[output], ColumnRef)
         ]
-        computed = [output for output, room in enumerate(rooms) if room is None]
-        workers = worth(workers, n_rows * len(rooms))
-        if len(computed) < len(rooms):
+        workers = worth(workers, n_rows * len(outputs))
+        if workers.width == 1:
+            self._copy(rooms, at, 0, len(at))
+        elif rooms:
             # Each takes some rows of all columns: one column takes longer than another.
             bounds = [len(at) * share // workers.width for share in range(workers.width + 1)]
             workers.run([partial(self._copy, rooms, at, start, stop) for start, stop in pairwise(bounds)])
-        values: list[Value] = []
-        if computed:
+        made = {output: room.slice(0, n_rows) for output, _, room in rooms}
+        if len(made) < len(outputs):
+            computed = [output for output in outputs if output not in made]
             order = np.empty(n_rows + 1, np.int64)
             order[at] = np.arange(len(at))
             values = workers.run([partial(self._computed, output, order[:n_rows]) for output in computed])
-        made = dict(zip(computed, values, strict=True))
-        return offsets, [
-            made[output] if room is None else room.slice(0, n_rows) for output, room in enumerate(rooms)
-        ]
+            made.update(zip(computed, values, strict=True))
+        return [made[output] for output in outputs]
 
     def _operations(self) -> I64:
         operations = [piece.operations for piece in self._pieces]
@@ -198,20 +198,27 @@ class AllRows:
             united.extend(pieces)
         self._pieces = united
 
-    def _room(self, output: int, column_id: int, n_rows: int) -> Value:
+    def _room(self, output: int, term: ColumnRef, n_rows: int) -> Value:
         """Make room for a column; all rows that are left out go to one place more than there are rows."""
-        columns = [piece.column(output, column_id) for piece in self._pieces]
-        has_mask = any(mask is not None for _, mask, _ in columns)
-        return Value(
-            self._terms[output].type,
-            np.empty(n_rows + 1, PHYSICAL[self._terms[output].type]),
-            np.ones(n_rows + 1, np.bool_) if has_mask else None,
-            None,
-            columns[-1][2],
-        )
+        has_mask, pool = False, None
+        for piece in self._pieces:
+            if piece.block is not None:
+                has_mask |= term.column in piece.block.segment.valid
+                pool = piece.block.pools.get(term.column)
+            elif (value := piece.values[output]) is not None:
+                has_mask |= value.valid is not None
+                pool = value.pool
+        valid = np.empty(n_rows + 1, np.bool_) if has_mask else None
+        if valid is not None:
+            valid.fill(True)
+        return Value(term.type, np.empty(n_rows + 1, PHYSICAL[term.type]), valid, None, pool)
 
-    def _copy(self, rooms: Sequence[Value | None], at: I64, start: int, stop: int) -> None:
+    def _copy(self, rooms: Sequence[tuple[int, int, Value]], at: I64, start: int, stop: int) -> None:
         """Copy the columns of rows ``start:stop``, of all pieces end to end, to their places."""
+        copy_widened, copy_bits = (
+            kernels.selected(reducing.copy_widened),
+            kernels.selected(reducing.copy_bits),
+        )
         end = 0
         for piece in self._pieces:
             begin, end = end, end + len(piece.operations)
@@ -219,27 +226,30 @@ class AllRows:
             if some.start >= some.stop:
                 continue
             places = at[begin:end][some]
-            rows = None if piece.rows is None else piece.rows[some]
-            for output, room in enumerate(rooms):
-                column = self._terms[output]
-                if room is None or not isinstance(column, ColumnRef):
-                    continue
-                values, mask, _ = piece.column(output, column.column)
-                if rows is None:
-                    values, mask = values[some], None if mask is None else mask[some]
-                _put(room.data, places, values, rows)
-                if mask is not None:
-                    assert room.valid is not None
-                    _put(room.valid, places, mask, rows)
+            if piece.block is None or piece.rows is None:
+                for output, _, room in rooms:
+                    value = piece.values[output]
+                    assert value is not None
+                    room.data[places] = value.data[some]
+                    if room.valid is not None and value.valid is not None:
+                        room.valid[places] = value.valid[some]
+                continue
+            rows, segment = np.ascontiguousarray(piece.rows[some], np.int64), piece.block.segment
+            for _, column, room in rooms:
+                lane = segment.data[column]
+                if type(lane) is Narrowed and lane.scale > 0:
+                    copy_widened(room.data, places, lane.numbers, rows, lane.base, lane.scale)
+                elif len(rows) < _KERNEL_ROWS or isinstance(lane, Packed):
+                    room.data[places] = lane[rows]
+                else:
+                    kernels.active().scatter(as_integers(room.data), places, as_integers(lane), rows)
+                if room.valid is not None and column in segment.valid:
+                    copy_bits(room.valid, places, segment.valid[column].packed, rows)
 
     def _computed(self, output: int, order: I64) -> Value:
         """Give an output that is no column, its rows in another order."""
-        return self._joined(output).take(order)
-
-    def _joined(self, output: int) -> Value:
-        """Give an output's values end to end, all of which are given."""
         values = [value for piece in self._pieces if (value := piece.values[output]) is not None]
-        return concatenate(values, [len(piece.operations) for piece in self._pieces])
+        return concatenate(values, [len(piece.operations) for piece in self._pieces]).take(order)
 
 
 def _segment_id(piece: _Piece) -> int:
@@ -248,16 +258,6 @@ def _segment_id(piece: _Piece) -> int:
 
 def _is_given(value: Value | None) -> bool:
     return value is not None
-
-
-def _put(into: NDArray[Any], places: I64, values: Lane, rows: I64 | None) -> None:
-    """Put values, or those of some rows, into some places."""
-    if rows is None:
-        into[places] = values[:]
-    elif isinstance(values, Packed):
-        into[places] = values[rows]
-    else:
-        kernels.active().scatter(as_integers(into), places, as_integers(values), rows)
 
 
 class TopRows(AllRows):
@@ -275,6 +275,18 @@ class TopRows(AllRows):
     def __init__(self, terms: Sequence[Term], order: Sequence[Sort], limits: I64) -> None:
         super().__init__(terms)
         self._order = tuple(order)
+        self._is_descending: dict[int, bool] = {}
+        for sort in order:
+            self._is_descending.setdefault(sort.output, sort.is_descending)
+        for output in range(len(terms)):
+            self._is_descending.setdefault(output, False)
+        columns = [
+            (term.column, is_descending)
+            for output, is_descending in self._is_descending.items()
+            if isinstance(term := terms[output], ColumnRef)
+        ]
+        self.sort_columns = columns if len(columns) == len(terms) else []
+        """The total order as (column id, is descending); empty if any output is computed."""
         self._limits = limits
         self._n_cut = 0
         self._worst: Value | None = None
@@ -285,6 +297,10 @@ class TopRows(AllRows):
     def first_output(self) -> int:
         """The output column that decides first."""
         return self._order[0].output if self._order else 0
+
+    def greatest_limit(self, operations: I64) -> int:
+        """Return the greatest limit of some reads."""
+        return max(self._limits[operations].tolist(), default=0)
 
     def candidates(self, operations: I64, key: Value) -> I64 | None:
         """Give the rows that may be among the first, by their first sort key; None for all."""
@@ -306,7 +322,7 @@ class TopRows(AllRows):
         block: Block | None = None,
         rows: I64 | None = None,
     ) -> None:
-        """Add rows, of which nothing is left in the table; see `AllRows.add`."""
+        """Add rows; see `AllRows.add`."""
         super().add(operations, values, block, rows)
         self._cut_if_many()
 
@@ -321,29 +337,53 @@ class TopRows(AllRows):
 
     def lay_out(self, place: I64, n_places: int, workers: Workers = IN_TURN) -> tuple[I64, list[Value]]:
         """Give the first rows, read by read and in order; see `AllRows.lay_out`."""
-        if self._pieces:
-            self._cut()
-        return super().lay_out(place, n_places, workers)
+        if not self._pieces:
+            return super().lay_out(place, n_places, workers)
+        operations = self._operations()
+        kept = self._first(operations)
+        places, offsets = kernels.active().group_places(place[operations[kept]], n_places)
+        return offsets, self._outputs(range(len(self._terms)), kept, places, int(offsets[-1]))
+
+    def _outputs(self, outputs: Sequence[int], kept: I64, places: I64, n_rows: int) -> list[Value]:
+        at = np.full(self._n_pending, n_rows)
+        at[kept] = places
+        return self._gather(outputs, at, n_rows)
 
     def _cut(self) -> None:
         """Keep the first rows only, in order."""
         operations = self._operations()
-        values = [self._joined(output) for output in range(len(self._terms))]
-        kept = self._roughly(operations, values[self.first_output])
-        operations, values = operations[kept], [value.take(kept) for value in values]
-        keys: list[I64] = []
-        for sort in (*self._order, *(Sort(place, False) for place in range(len(values)))):
-            keys.extend(sort_keys(values[sort.output], is_descending=sort.is_descending))
-        order = np.lexsort((*reversed(keys), operations))
-        kept = order[_ranks(operations[order]) < self._limits[operations[order]]]
-        operations, values = operations[kept], [value.take(kept) for value in values]
-        self._pieces = [_Piece(operations, values)]
+        kept = self._first(operations)
+        values = self._outputs(range(len(self._terms)), kept, np.arange(len(kept)), len(kept))
+        self._pieces = [_Piece(operations[kept], values)]
         self._n_pending = self._n_cut = len(kept)
-        self._note_worst(operations, values[self.first_output])
+        self._note_worst(operations[kept], values[self.first_output])
+
+    def _first(self, operations: I64) -> I64:
+        """Return the first pending rows of each read, in order; columns are read only while ties remain."""
+        kept = every = np.arange(len(operations))
+        runs = operations
+        for output, is_descending in self._is_descending.items():
+            (value,) = self._gather((output,), every, len(every))
+            if kept is every:
+                kept = self._roughly(operations, value)
+                runs = operations[kept]
+            keys = np.array([*reversed(sort_keys(value.take(kept), is_descending=is_descending)), runs])
+            order = np.lexsort(keys)
+            kept, keys = kept[order], keys[:, order]
+            differs = (keys[:, 1:] != keys[:, :-1]).any(axis=0)
+            if differs.all():
+                break
+            runs = np.append(0, differs.cumsum())
+        ordered = operations[kept]
+        first: I64 = kept[_ranks(ordered) < self._limits[ordered]]
+        return first
 
     def _roughly(self, operations: I64, key: Value) -> I64:
         """Give the rows that the first sort key does not rule out."""
         keys = self._first_keys(key)
+        if len(self._limits) == 1 and 0 < (limit := int(self._limits[0])) <= len(keys):
+            within: Mask = keys <= np.partition(keys, limit - 1)[limit - 1]
+            return within.nonzero()[0]
         order = np.lexsort((keys, operations))
         ordered = operations[order]
         ranks = _ranks(ordered)
@@ -369,7 +409,5 @@ class TopRows(AllRows):
 
 
 def _ranks(operations: I64) -> I64:
-    """Give each row's place among those of its read; reads lie one after the other."""
-    fresh = np.append(True, operations[1:] != operations[:-1])
-    starts = np.maximum.accumulate(np.where(fresh, np.arange(len(operations)), 0))
-    return np.arange(len(operations)) - starts
+    """Give each row's place among those of its read; `operations` is ascending."""
+    return np.arange(len(operations)) - operations.searchsorted(operations)

@@ -1,0 +1,78 @@
+"""Kernels that aggregate and copy columns in their stored encoding."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.kernels import plain
+from crescando.engine.kernels.base import I32, I64, U8, Mask
+
+Cells = NDArray[np.uint16]
+
+FLOAT_LIMBS = 72
+"""An upper bound on the 32-bit limbs that the finite floats span."""
+
+
+def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
+    """Return the count and the sum of each cell, for at most 2**21 numbers of at most 32 bits."""
+    wide = cells.astype(np.int64)
+    return np.bincount(wide, minlength=n_cells), np.bincount(wide, numbers, n_cells).astype(np.int64)
+
+
+def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
+    """Return the minimum and maximum of each cell; in an empty cell the minimum is the greater."""
+    low, high, wide = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32), numbers.astype(np.int64)
+    np.minimum.at(low, cells, wide)
+    np.maximum.at(high, cells, wide)
+    return low, high
+
+
+def float_digits(numbers: NDArray[np.float64]) -> tuple[I64, list[NDArray[np.float64]]]:
+    """Split finite floats, in units of 2**-1127, into a lowest limb and three signed 32-bit digits."""
+    fractions, exponents = np.frexp(np.abs(numbers))
+    mantissa = (fractions * float(1 << 53)).astype(np.int64)
+    shift = exponents.astype(np.int64) + 1_074
+    low = (mantissa & 0xFFFF_FFFF) << (shift & 31)
+    high = ((mantissa >> 32) << (shift & 31)) + (low >> 32)
+    digits = low & 0xFFFF_FFFF, high & 0xFFFF_FFFF, high >> 32
+    return shift >> 5, [np.copysign(digit, numbers) for digit in digits]
+
+
+def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: int) -> I64:
+    """Return the exact sums of at most 2**21 finite floats, as `FLOAT_LIMBS` digits per group."""
+    limbs, digits = float_digits(numbers)
+    cells, sums = groups.astype(np.int64) * FLOAT_LIMBS + limbs, np.zeros(n_groups * FLOAT_LIMBS, np.int64)
+    for place, digit in enumerate(digits):
+        sums[place:] += np.bincount(cells, digit, len(sums) - place).astype(np.int64)
+    return sums
+
+
+def copy_widened(
+    into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
+) -> None:
+    """Set ``into[places] = base + scale * numbers[rows]``; a matrix holds numbers of three bytes."""
+    values = np.empty(len(rows), into.dtype)
+    (plain.widen if numbers.ndim == 1 else plain.widen_bytes)(numbers[rows], base, scale, values)
+    into[places] = values
+
+
+def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
+    """Set ``into[places]`` to the bits of some rows."""
+    into[places] = plain.take_bits(packed, rows)
+
+
+def unpack_triples(packed: U8) -> I32:
+    """Return the signed three-byte integers in a flat array, which is not empty."""
+    numbers = np.empty(len(packed) // 3, np.int32)
+    numbers[0] = int.from_bytes(packed[:3].tobytes(), "little", signed=True)
+    # Each later number is read together with the byte before it, which is shifted out.
+    np.right_shift(np.ndarray(len(numbers) - 1, "<i4", packed, 2, (3,)), 8, out=numbers[1:])
+    return numbers
+
+
+def look_up(table: I32, codes: NDArray[Any]) -> I32:
+    """Return ``table[codes]`` for stored dictionary codes."""
+    return table.take(codes)

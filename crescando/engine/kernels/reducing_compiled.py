@@ -1,0 +1,106 @@
+"""The numba versions of `crescando.engine.kernels.reducing`."""
+
+from __future__ import annotations
+
+from functools import partial
+from typing import Any
+
+import numpy as np
+from numba import njit
+from numpy.typing import NDArray
+
+from crescando.engine.kernels.base import I32, I64, U8, Mask
+from crescando.engine.kernels.reducing import FLOAT_LIMBS, Cells
+
+_kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
+_BY_CELL = [f"(uint16[::1], int{bits}[::1], int64)" for bits in (8, 16, 32)]
+_WIDENED = [(wide, f"int{bits}[::1]") for wide in (16, 32, 64) for bits in (8, 16, 32) if bits < wide]
+
+
+@_kernel(_BY_CELL)
+def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
+    """Count and sum by cell."""
+    counts, sums = np.zeros(n_cells, np.int64), np.zeros(n_cells, np.int64)
+    for i in range(cells.size):
+        cell = cells[i]
+        counts[cell] += 1
+        sums[cell] += numbers[i]
+    return counts, sums
+
+
+@_kernel(_BY_CELL)
+def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
+    """Find the minimum and maximum by cell."""
+    low, high = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32)
+    for i in range(cells.size):
+        cell, number = cells[i], numbers[i]
+        # The branch is rarely taken, which saves two stores per row.
+        if number < low[cell] or number > high[cell]:
+            low[cell], high[cell] = min(low[cell], number), max(high[cell], number)
+    return low, high
+
+
+@_kernel([f"({group}[::1], float64[::1], int64)" for group in ("int64", "uint16")])
+def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: int) -> I64:
+    """Sum finite floats exactly by group."""
+    sums, words = np.zeros(n_groups * FLOAT_LIMBS, np.int64), numbers.view(np.int64)
+    for i in range(words.size):
+        word = words[i]
+        exponent, sign = (word >> 52) & 0x7FF, (word >> 63) | 1
+        mantissa = (word & ((1 << 52) - 1)) | (min(exponent, 1) << 52)
+        shift = max(exponent, 1) + 52
+        low = (mantissa & 0xFFFF_FFFF) << (shift & 31)
+        high = ((mantissa >> 32) << (shift & 31)) + (low >> 32)
+        at = np.int64(groups[i]) * FLOAT_LIMBS + (shift >> 5)
+        sums[np.uint64(at)] += sign * (low & 0xFFFF_FFFF)
+        sums[np.uint64(at + 1)] += sign * (high & 0xFFFF_FFFF)
+        sums[np.uint64(at + 2)] += sign * (high >> 32)
+    return sums
+
+
+@_kernel(
+    [
+        f"(int{wide}[::1], int64[::1], {narrow}, int64[::1], int64, int64)"
+        for wide, narrow in (*_WIDENED, (64, "uint8[:, ::1]"))
+    ]
+)
+def copy_widened(
+    into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
+) -> None:
+    """Decode some rows into their places."""
+    for i in range(rows.size):
+        row = rows[i]
+        if numbers.ndim == 1:
+            number = np.int64(numbers[row])
+        else:
+            top = np.int64(np.int8(numbers[row, 2]))
+            number = top << 16 | np.int64(numbers[row, 1]) << 8 | np.int64(numbers[row, 0])
+        into[places[i]] = base + scale * number
+
+
+@_kernel(["(boolean[::1], int64[::1], uint8[::1], int64[::1])"])
+def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
+    """Copy the bits of some rows into their places."""
+    for i in range(rows.size):
+        into[places[i]] = (packed[rows[i] >> 3] >> (rows[i] & 7)) & 1
+
+
+@_kernel(["(uint8[::1],)"])
+def unpack_triples(packed: U8) -> I32:
+    """Decode three-byte integers; the constant stride lets the loop vectorize."""
+    numbers = np.empty(packed.size // 3, np.int32)
+    for i in range(numbers.size):
+        top = np.int32(np.int8(packed[np.uint64(3 * i + 2)]))
+        numbers[i] = (
+            top << 16 | np.int32(packed[np.uint64(3 * i + 1)]) << 8 | np.int32(packed[np.uint64(3 * i)])
+        )
+    return numbers
+
+
+@_kernel([f"(int32[::1], {code}[::1])" for code in ("uint8", "int16", "int32", "int64")])
+def look_up(table: I32, codes: NDArray[Any]) -> I32:
+    """Translate codes without widening them first."""
+    found = np.empty(codes.size, np.int32)
+    for i in range(codes.size):
+        found[i] = table[np.uint64(codes[i])]
+    return found
