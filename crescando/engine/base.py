@@ -155,11 +155,11 @@ class AccessPath(msgspec.Struct, frozen=True, array_like=True):
     text : str
         The condition tested, with ``?`` for constants.
     kind : str
-        ``point``, ``list``, ``range``, ``prefix``, ``composite`` and ``computed`` probe an index
-        of the batch's constants. ``scan`` evaluates the predicate on every row. ``key`` looks up
+        ``point``, ``list``, ``range``, ``prefix``, ``composite`` and ``computed`` are conditions
+        that a batch can index. ``scan`` evaluates the predicate on every row. ``key`` looks up
         the keys of the input rows.
     cost : float
-        Estimated cost per row, in index probes.
+        Estimated cost per row, in index probes; 0 for a primary key lookup.
     """
 
     text: str
@@ -182,6 +182,11 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
         ``numba``, ``numpy``, or ``python`` for an engine without kernels.
     fault : str
         Why the operation cannot be executed. If set, all other fields are empty.
+    steps : tuple of str
+        The steps of the execution in order, each with its evaluator.
+    evaluator : str
+        What tests the last condition: ``numba``, ``numexpr`` or ``numpy``; empty if nothing is tested.
+        The choice of numexpr depends on the number of candidate rows, which is estimated.
     """
 
     statement: str = ""
@@ -191,6 +196,22 @@ class Explained(msgspec.Struct, frozen=True, array_like=True):
     paths: tuple[AccessPath, ...] = ()
     kernels: str = ""
     fault: str = ""
+    steps: tuple[str, ...] = ()
+    evaluator: str = ""
+
+    def __str__(self) -> str:
+        if self.fault:
+            return f"not executed: {self.fault}"
+        lines = [
+            f"{self.statement} on {self.table}, {self.n_rows:,} rows in {self.n_blocks:,} blocks, "
+            f"{self.kernels} kernels",
+            *(f"{number}. {step}" for number, step in enumerate(self.steps, 1)),
+            *(
+                f"{'unused' if place else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
+                for place, path in enumerate(self.paths)
+            ),
+        ]
+        return "\n  ".join(lines)
 
 
 class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):

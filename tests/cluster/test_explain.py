@@ -24,6 +24,7 @@ def test_the_path_that_is_told_first_costs_least_and_names_columns() -> None:
             assert found.kernels in ("numpy", "numba")
             assert each.expected_s > 0
             assert "chosen point: k = ?" in str(each)
+            assert "1. look up the primary key: k = ?\n  2. filter with numpy: (v >= ?)" in str(each)
 
 
 def test_what_no_index_serves_is_a_scan_and_writes_are_explained_too() -> None:

@@ -51,7 +51,7 @@ CALLS_MAX = 2_000_000
 
 MEMORY_MAX = 32 << 20
 
-GENERATED = re.compile(r"[x0-9 ()+*-]+")
+GENERATED = re.compile(r"[x0-9 ()<=>!&|~+*-]+")
 """What the evaluator writes: operands x0, x1, … and operators."""
 
 Answer = tuple[str, Any]

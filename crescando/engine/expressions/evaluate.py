@@ -19,7 +19,7 @@ from crescando.engine.columns.dictionary import Pool, unify_equality, unify_orde
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as moments
-from crescando.engine.expressions import decimals
+from crescando.engine.expressions import decimals, predicates
 from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions import strings as texts
 from crescando.engine.expressions.arithmetic import (
@@ -482,6 +482,15 @@ def matches(value: Value, n_rows: int) -> tuple[Mask, Errors | None]:
     if spread.error is not None:
         mask = mask & (spread.error == 0)
     return mask, spread.error
+
+
+def satisfied(terms: tuple[Term, ...], frame: Frame) -> tuple[Mask, Errors | None]:
+    """Return the rows for which all predicates are TRUE, and the errors of their conjunction."""
+    if predicates.is_fused(terms, frame.n_rows):
+        mask = predicates.Fusion(frame, evaluate).true_rows(terms)
+        if mask is not None:
+            return mask, None
+    return matches(evaluate(terms[0], frame) if len(terms) == 1 else conjunction(terms, frame), frame.n_rows)
 
 
 def null_error(value: Value) -> Errors | None:

@@ -1,14 +1,9 @@
-"""Fused arithmetic: the one module that sees numexpr.
+"""Fused floating-point arithmetic, and the only module that calls numexpr.
 
-Rules of the file: numexpr gets only text that this module writes (operands by
-number, ``+ - *`` and brackets: no names, no constants, nothing from outside),
-with operands given one by one and never looked up in a caller's frame; only
-operators that are exactly NumPy's, on float64 (integers would wrap, decimals
-are exact); only pieces small enough for one thread; and never a change of its
-global settings. A compiled object keeps buffers of its own, which two threads
-must not use at once: whoever runs one takes it out of the stock, and compiles
-another if there is none. Everything else, and every comparison, is faster in
-NumPy.
+Programs are generated here and in `predicates` from numbered operands, operators and parentheses; they
+contain no names or constants. Arithmetic is limited to float64 operators that equal NumPy's exactly, since
+integers would wrap. Each call is small enough for one thread, and global settings are never changed.
+A compiled program owns buffers, so a thread takes it out of the cache while running it.
 """
 
 from __future__ import annotations
@@ -37,7 +32,14 @@ ROWS_MIN = 32_768
 _PIECE = 2_000
 """Rows per call: numexpr wakes its threads from 2,048 rows on (measured by their CPU time)."""
 
-_PROGRAMS_MAX = 256
+_PROGRAMS_MAX = 1_024
+
+_DECLARED: dict[np.dtype[Any], type[Any]] = {
+    np.dtype(code): kind
+    for codes, kind in (("?", bool), ("bBhHi", np.int32), ("Iq", np.int64), ("fd", np.float64))
+    for code in codes
+}
+"""The numexpr type that holds each dtype exactly. Python's `float` would mean single precision."""
 
 
 class Evaluator:
@@ -45,7 +47,7 @@ class Evaluator:
 
     def __init__(self) -> None:
         # Taking from and adding to a list are atomic, so that no lock is needed.
-        self._programs: dict[str, list[Any]] = {}
+        self._programs: dict[tuple[Any, ...], list[Any]] = {}
         self._plans: dict[int, tuple[Term, tuple[str, tuple[Term, ...]] | None]] = {}
 
     def plan(self, term: Apply) -> tuple[str, tuple[Term, ...]] | None:
@@ -63,30 +65,28 @@ class Evaluator:
         self._plans[id(term)] = term, planned
         return planned
 
-    def run(self, text: str, operands: list[NDArray[Any]], n_rows: int) -> NDArray[np.float64]:
-        """Run a program on float64 operands of shape (n_rows,)."""
-        stock = self._programs.get(text)
+    def run(
+        self, text: str, operands: list[NDArray[Any]], n_rows: int, dtype: type[Any] = np.float64
+    ) -> NDArray[Any]:
+        """Run a program on operands of shape (n_rows,), or (1,) for constants."""
+        key = text, *[_DECLARED[operand.dtype] for operand in operands]
+        stock = self._programs.get(key)
         if stock is None:
             if len(self._programs) >= _PROGRAMS_MAX:
                 self._programs.clear()
-            stock = self._programs.setdefault(text, [])
+            stock = self._programs.setdefault(key, [])
         try:
             program = stock.pop()
         except IndexError:
-            program = _compile(text, len(operands))
-        result = np.empty(n_rows, np.float64)
+            program = numexpr.NumExpr(text, [(f"x{index}", kind) for index, kind in enumerate(key[1:])])
+        result = np.empty(n_rows, dtype)
         for start in range(0, n_rows, _PIECE):
             piece = slice(start, min(start + _PIECE, n_rows))
-            pieces = [operand[piece] for operand in operands]
+            pieces = [operand if len(operand) == 1 else operand[piece] for operand in operands]
             program(*pieces, out=result[piece], ex_uses_vml=False)
         # Not if it failed: what state its buffers are in then is unknown.
         stock.append(program)
         return result
-
-
-def _compile(text: str, n_operands: int) -> Any:
-    # In a signature Python's `float` would mean single precision.
-    return numexpr.NumExpr(text, [(f"x{index}", np.float64) for index in range(n_operands)])
 
 
 def _write(term: Term, operands: list[Term]) -> tuple[str, int]:

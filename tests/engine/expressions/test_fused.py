@@ -121,7 +121,8 @@ def recorded(patch: pytest.MonkeyPatch) -> list[str]:
     compiled = numexpr.NumExpr
 
     def recording(text: str, signature: list[tuple[str, type]]) -> object:
-        assert {kind for _, kind in signature} == {np.float64}
+        if re.search("[+*-]", text):
+            assert {kind for _, kind in signature} == {np.float64}
         texts.append(text)
         return compiled(text, signature)
 
@@ -140,7 +141,7 @@ def test_numexpr_sees_only_operands_by_number(monkeypatch: pytest.MonkeyPatch) -
         play(seed, Shares(), (), 4)
 
     assert len(texts) > 20
-    assert [text for text in texts if not re.fullmatch(r"(x\d+|[()+*-]| )+", text)] == []
+    assert [text for text in texts if not re.fullmatch(r"(x\d+|[()<=>!&|~+*-]| )+", text)] == []
 
 
 @pytest.mark.parametrize("kind", [INT32, DataType.INT64, DataType.decimal(18, 2)])

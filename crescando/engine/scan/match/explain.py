@@ -1,20 +1,23 @@
-"""How operations of a shape would be found, told without finding them.
-
-Rules of the file: what is told is what the next cycle would choose if it held this one
-operation; in company the choice may differ, since it depends on all operations' constants.
-"""
+"""Describe the execution of one operation. In a larger batch the engine may choose differently."""
 
 from __future__ import annotations
+
+from collections.abc import Iterator
 
 import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.base import AccessPath, Explained
 from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import satisfied
+from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.plan import Access, Computed, Plan, n_nodes
-from crescando.engine.scan.match.matcher import Matcher, Path
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
+from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.write.keys import split_key
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Shape, Term
 from crescando.engine.storage.table import Table
 
 NODE_COST = 5.0
@@ -24,22 +27,64 @@ NODE_COST = 5.0
 def explain(
     table: Table, plan: Plan, parameters: tuple[object, ...], evaluator: Evaluator, block_rows: int | None
 ) -> Explained:
-    """Tell how one operation would be found among a table's rows."""
-    schema = table.schema
-    names = {column.id: column.name for column in schema.columns}
-    paths: list[AccessPath] = []
-    if not plan.gives_rows:
-        matcher = Matcher(plan, Constants([[parameters]]), np.zeros(1, np.int64), table, evaluator)
-        paths = [AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()]
-    if not paths:
-        what = "key lookup for each input row" if plan.gives_rows else _conjunction(plan.conjuncts, names)
-        cost = NODE_COST * sum(map(n_nodes, plan.conjuncts)) or 1.0
-        paths = [AccessPath(what, "key" if plan.gives_rows else "scan", cost)]
-    paths.sort(key=lambda path: path.cost)
-    n_blocks = sum(1 for _ in table.blocks(block_rows or matcher.block_rows))
-    return Explained(
-        plan.shape.kind.value, schema.name, table.n_rows, n_blocks, tuple(paths), kernels.active().name
-    )
+    """Return the plan of one operation, following the routing of `BatchMatcher`."""
+    names = {column.id: column.name for column in table.schema.columns}
+    head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active().name
+    if plan.gives_rows:
+        return Explained(*head, 0, (AccessPath("key lookup for each input row", "key", 1.0),), kernel_set)
+    constants, sample = Constants([[parameters]]), Sample(table)
+    matcher = Matcher(plan, constants, np.zeros(1, np.int64), table, evaluator, sample)
+
+    def without(rest: tuple[Term, ...]) -> tuple[Term, ...]:
+        left = set(map(id, rest))
+        return tuple(term for term in plan.conjuncts if id(term) not in left)
+
+    def share(terms: tuple[Term, ...]) -> float:
+        if not terms or not sample.n_rows:
+            return 1.0
+        return float(satisfied(terms, Frame(sample, constants, None, 0, evaluator))[0].mean())
+
+    paths = {path: AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()}
+    path, size, tester = matcher.path, matcher.block_rows, kernel_set
+    only_comparisons = not plan.computed and len(plan.accesses) == len(plan.comparisons)
+    if plan.fixes_key and (key := split_key(table, plan)):
+        text = " and ".join(f"{names[column]} = ?" for column in table.key_ids)
+        chosen = AccessPath(text, "point" if len(table.key_ids) == 1 else "composite", 0.0)
+        step, rest, passing, tester = f"look up the primary key: {text}", key[1], 0.0, ""
+    elif plan.comparisons and (only_comparisons or path in plan.comparisons):
+        ordered = [paths[each] for each in sorted(plan.comparisons, key=lambda a: share(without(a.others)))]
+        chosen, rest, passing = ordered[0], plan.residual, share(without(plan.residual))
+        step = f"compare stored columns with {kernel_set}: {' and '.join(each.text for each in ordered)}"
+        size = POINT_BLOCK_ROWS if plan.comparisons[0].is_point else WIDE_BLOCK_ROWS
+    elif path is not None:
+        chosen, rest = paths[path], path.rest
+        passing = share(without(path.others if isinstance(path, Access) else rest))
+        step = f"probe an index of the constants with {kernel_set}: {chosen.text}"
+    else:
+        step, rest, passing, tester = "scan every row", plan.conjuncts, 1.0, ""
+        chosen = AccessPath(_conjunction(rest, names), "scan", NODE_COST * sum(map(n_nodes, rest)) or 1.0)
+    steps, blocks = [step], [block.n_rows for block in table.blocks(block_rows or size)]
+    if rest:
+        tester = "numexpr" if is_fused(rest, round(passing * max(blocks, default=0))) else "numpy"
+        steps.append(f"filter with {tester}: {_conjunction(rest, names)}")
+    steps.extend(_output_steps(plan.shape, names))
+    unused = sorted((each for each in paths.values() if each.text != chosen.text), key=lambda each: each.cost)
+    return Explained(*head, len(blocks), (chosen, *unused), kernel_set, "", tuple(steps), tester)
+
+
+def _output_steps(shape: Shape, names: dict[int, str]) -> Iterator[str]:
+    if shape.group_by:
+        yield f"group by {', '.join(_render(term, names) for term in shape.group_by)}"
+    if shape.aggregates:
+        calls = (
+            f"{a.function}({'*' if a.term is None else _render(a.term, names)})" for a in shape.aggregates
+        )
+        yield f"aggregate {', '.join(calls)}"
+    if shape.limit is not None:
+        sorts = (
+            _render(shape.projections[s.output].term, names) + " desc" * s.is_descending for s in shape.order
+        )
+        yield f"keep the first rows by {', '.join((*sorts, 'all output columns'))}"
 
 
 def _kind(path: Path) -> str:
