@@ -52,6 +52,7 @@ class Agenda:
         self.now_s: Callable[[], float] = time.monotonic
         self._loop = loop
         self._due: deque[Callable[[], None]] = deque()
+        self._handed: deque[Callable[[], None]] = deque()
         self._is_scheduled = False
 
     def call_soon(self, callback: Callable[[], None]) -> None:
@@ -64,6 +65,21 @@ class Agenda:
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
         """Call back at a time."""
         return self._loop.call_later(when_s - self.now_s(), callback)
+
+    def hand_over(self, callback: Callable[[], None]) -> None:
+        """Call back from any thread; the turns that result run in the same pass of the event loop."""
+        self._handed.append(callback)
+        self._loop.call_soon_threadsafe(self._take_over)
+
+    def _take_over(self) -> None:
+        was_scheduled, self._is_scheduled = self._is_scheduled, True
+        try:
+            # All at once, so that concurrent callers share a turn.
+            for _ in range(len(self._handed)):
+                self._handed.popleft()()
+        finally:
+            if not was_scheduled:
+                self._work()
 
     def _work(self) -> None:
         due, now_s = self._due, self.now_s
@@ -129,7 +145,7 @@ class LoopThread:
         if self._is_stopped:
             raise ClosedError("the store is closed")
         try:
-            self.loop.call_soon_threadsafe(callback)
+            self.agenda.hand_over(callback)
         except RuntimeError:
             raise ClosedError("the store is closed") from None
 

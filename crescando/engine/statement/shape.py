@@ -562,21 +562,8 @@ def encode_call(shape: int, parameters: bytes, then: tuple[Call, ...] = ()) -> b
     return _ENCODER.encode(Call(shape, parameters, then))
 
 
-def encode_calls(shapes: Sequence[int], parameters: Sequence[tuple[Any, ...]]) -> list[bytes]:
-    """Encode the payloads of many messages, whose parameters are constants, as `encode_call` does."""
-    heads: dict[tuple[int, int], bytes] = {}
-    payloads = []
-    for shape, constants in zip(shapes, map(_ENCODER.encode, parameters), strict=True):
-        key = shape, len(constants)
-        head = heads.get(key)
-        if head is None:
-            head = heads[key] = _head(*key)
-        payloads.append(head + constants + _NO_STEPS)
-    return payloads
-
-
 def encode_alike(shape: int, parameters: Sequence[tuple[Any, ...]]) -> tuple[bytes, list[int]]:
-    """Encode messages of one shape, end to end, as `encode_calls`; gives also how long each payload is."""
+    """Encode messages of one shape, end to end, as `encode_call`; gives also how long each payload is."""
     constants = list(map(_ENCODER.encode, parameters))
     lengths = list(map(len, constants))
     heads = {length: _head(shape, length) for length in set(lengths)}

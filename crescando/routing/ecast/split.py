@@ -131,9 +131,19 @@ class Shares:
         whole = self._whole
         if whole is None:
             n = len(self._positions)
-            selected = np.arange(self._start, self._start + n, dtype=np.int64)
-            code = np.zeros(n, np.int64)
-            whole = self._whole = gather(self._batch, selected, code, (scope,), self._positions)
+            run = self._batch.slice(self._start, self._start + n)
+            whole = self._whole = Delivery(
+                run.sender,
+                np.arange(run.first, run.first + n, dtype=np.int64),
+                self._positions,
+                run.kind,
+                run.table,
+                np.zeros(n, np.int64),
+                (scope,),
+                run.payload_offsets,
+                run.payload,
+                run.shared,
+            )
         if whole.scopes[0] is scope:
             return whole
         return msgspec.structs.replace(whole, scopes=(scope,))

@@ -1,13 +1,17 @@
 """Route a whole run of data messages with a few NumPy calls.
 
 Rules of the file: nothing here decides where a message goes; messages are
-grouped so that `Cover` decides once per group, and equal to the scalar form. No
-Python work is done per message. Nearly all messages touch a single arc and get
+grouped so that `Cover` decides once per group, and equal to the scalar form. Only
+short runs are grouped in Python. Nearly all messages touch a single arc and get
 their group by arithmetic; the others are grouped by the bit rows of the arcs
 they touch.
 """
 
 from __future__ import annotations
+
+from itertools import pairwise, starmap
+from operator import gt
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -26,6 +30,9 @@ _DATA = bytes((MessageKind.READ, MessageKind.WRITE))
 
 ROWS_MAX = 4096
 """Messages whose bit rows are made at once, to bound memory to this times the arcs."""
+
+SHORT_RUN = 48
+"""Up to this length, a loop costs less than the fixed overhead of the NumPy calls."""
 
 MALFORMED = "a data message must name at least one ring range, and no empty range"
 """Why a message without a proper range is refused."""
@@ -52,6 +59,10 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
     kinds = batch.kind[start:stop]
     if kinds.tobytes().strip(_DATA):
         raise ValueError("only data messages can be routed in batches")
+    if stop - start <= SHORT_RUN and not unknown:
+        found = _route_short(cover, batch, start, stop)
+        cover.remember(batch, start, stop, found)
+        return found
     is_point, arc = _points(cover, batch, start, stop)
     # A point message's code is its arc and either 0, to write, or 1 + the choice among the owners.
     n_codes = cover.ring.promised + 1
@@ -86,6 +97,28 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
     return found
 
 
+def _route_short(cover: Cover, batch: Submission, start: int, stop: int) -> Routes:
+    offsets = batch.range_offsets[start : stop + 1].tolist()
+    base, here = offsets[0], slice(offsets[0], offsets[-1])
+    ranges: list[Any] = list(
+        zip(batch.range_low[here].tolist(), batch.range_high[here].tolist(), strict=True)
+    )
+    kinds, replicas = batch.kind[start:stop].tolist(), batch.replica_offset[start:stop].tolist()
+    codes: dict[tuple[int, int], int] = {}
+    group = []
+    for (begin, end), kind, replica in zip(pairwise(offsets), kinds, replicas, strict=True):
+        own, key = ranges[begin - base : end - base], (0, -2)
+        if own and not any(starmap(gt, own)):
+            mask = cover.ring.mask(own)
+            key = mask, replica % cover.n_choices(mask) if kind == _READ else -1
+        group.append(codes.setdefault(key, len(codes)))
+    routes = tuple([_span_route(cover, *key) for key in codes])
+    if routes and routes.count(routes[0]) == len(routes):
+        # A single route lets the leader forward the submission without splitting it.
+        return Routes(np.zeros(len(group), np.int64), routes[:1])
+    return Routes(np.array(group, np.int64), routes)
+
+
 def _point_route(cover: Cover, arc: int, choice: int) -> Route:
     return cover.read(1 << arc, choice - 1) if choice else cover.write(1 << arc)
 
@@ -115,7 +148,7 @@ def _spans(cover: Cover, batch: Submission, index: I64) -> tuple[I64, list[Route
     keys = rows.view(np.dtype((np.void, n_bytes))).reshape(-1)
     distinct, which = np.unique(keys, return_inverse=True)
     masks = [int.from_bytes(key.tobytes(), "little") for key in distinct]
-    is_read = batch.kind[index] == MessageKind.READ
+    is_read = batch.kind[index] == _READ
     needed = np.zeros(len(masks), np.bool_)
     needed[which[is_read & ~is_malformed]] = True
     n_choices = np.array(

@@ -8,6 +8,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import pairwise
 
+import msgspec
 import pytest
 
 from crescando.routing.base import Refusal, Routes, destset
@@ -59,10 +60,14 @@ def outcomes(routes: Routes) -> list[object]:
 
 
 @pytest.mark.parametrize("seed", SAMPLED_SEEDS)
-def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int) -> None:
+@pytest.mark.parametrize("short_run", [0, MESSAGES])
+def test_scalar_and_vectorised_routes_are_those_of_the_twin(seed: int, short_run, monkeypatch) -> None:
+    monkeypatch.setattr(run, "SHORT_RUN", short_run)
     rng = random.Random(seed)
     config = random_config(rng)
     messages = messages_of(rng, config, MESSAGES)
+    if short_run and config.tables:  # An unknown table selects the NumPy path.
+        messages = [msgspec.structs.replace(each, table=config.tables[0].id) for each in messages]
 
     scalar = [destset(config, message) for message in messages]
     batch = submission(messages)

@@ -272,6 +272,9 @@ class Costs:
             scan.learn(own, took_s * share, surprise, is_alone=share >= ALONE)
 
 
+NEGLIGIBLE_S = 5e-4
+"""A single operation that is this quick, as expected, is not worth the cost of learning from it."""
+
 WORTH_SCANS = 2.0
 """Operations may take as many times as long as the largest scan: on large tables two thirds of a cycle."""
 
@@ -394,7 +397,8 @@ class Load:
     def learn(self, took_s: float) -> None:
         """Learn how long it took; nothing of a time that nobody has measured."""
         if took_s > 0.0 and self.n:
-            self._costs.learn(self.weights, took_s)
+            if self.n > 1 or max(took_s, self.expected_s) > NEGLIGIBLE_S:
+                self._costs.learn(self.weights, took_s)
             if self.is_brief:
                 # What is tried is tried on those who were left waiting.
                 return

@@ -1,0 +1,67 @@
+"""Which thread executes a cycle."""
+
+import threading
+
+import pytest
+
+import crescando
+from crescando.engine.kv import KvEngine
+from crescando.engine.scan import ScanEngine
+from crescando.roles.storage import core
+from crescando.roles.storage.scheduler import backpressure
+from crescando.spec import ClusterSpec
+
+
+class Subclass(ScanEngine):
+    """A plug-in that inherits `is_brief`, but may block."""
+
+
+def plugin(workers):
+    return Subclass()
+
+
+@pytest.fixture
+def inline(monkeypatch):
+    """Whether each batch ran in the event loop, independently of the machine's speed."""
+    seen = []
+    monkeypatch.setattr(core, "LIGHT_S", 1e9)
+    monkeypatch.setattr(backpressure.Memory, "is_limited", False)
+    for engine in (ScanEngine, KvEngine):
+
+        def execute(self, *arguments, execute=engine.execute):
+            seen.append(not threading.current_thread().name.startswith("crescando-scan"))
+            return execute(self, *arguments)
+
+        monkeypatch.setattr(engine, "execute", execute)
+    return seen
+
+
+def threads(store, inline):
+    """Return whether any of several key reads, and any of several key updates, ran in the event loop."""
+    table = store.create_table("t", like={"k": [1], "v": [1]}, primary_key="k")
+    table.insert({"k": range(20_000), "v": [0] * 20_000}).result()
+    assert not any(inline), "a large insert is not brief"
+    for _ in range(10):
+        assert table.update("k = 1", "v = v + 1").result().affected == 1
+    updates = any(inline)
+    inline.clear()
+    for _ in range(10):
+        assert table.select(["v"], "k = 1").rows() == [(10,)]
+    return any(inline), updates
+
+
+@pytest.mark.parametrize(("engine", "expected"), [("scan", True), ("kv", False), (plugin, False)])
+def test_only_the_scan_engine_runs_in_the_event_loop(inline, engine, expected):
+    with crescando.open(spec=ClusterSpec(storages=1, replication=1, engine=engine)) as store:
+        assert threads(store, inline) == (expected, expected)
+
+
+def test_logged_writes_never_run_in_the_event_loop(inline, tmp_path):
+    with crescando.open(tmp_path / "data") as store:
+        assert threads(store, inline) == (True, False)
+
+
+def test_the_engine_can_refuse_the_event_loop(inline, monkeypatch):
+    monkeypatch.setattr(ScanEngine, "is_brief", lambda *_: False)
+    with crescando.open() as store:
+        assert threads(store, inline) == (False, False)
