@@ -26,10 +26,9 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.base": (
         "protocol.requests",
         "client.execution.backend",
-        "client.futures.batch",
         "client.futures.pending",
     ),
-    "client.batch": ("client.futures.batch",),
+    "client.batch": ("client.futures.pending",),
     "client.bind": ("client.binder.bind",),
     "client.block": ("protocol.result_block",),
     "client.chunks": ("client.bulk.chunks",),
