@@ -11,6 +11,8 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
+import msgspec
+
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
 from crescando.schema import TableSchema
@@ -42,6 +44,8 @@ class Access:
         the beginning of a pattern says it all.
     is_point : bool
         Whether the column must equal a constant (or one of a list).
+    form : tuple
+        The column and the comparisons with renumbered parameters, which different shapes can share.
     """
 
     column: int
@@ -49,9 +53,12 @@ class Access:
     rest: tuple[Term, ...]
     others: tuple[Term, ...]
     is_point: bool = field(init=False, compare=False)
+    form: tuple[int, tuple[tuple[str, Parameter], ...]] = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
         # Asked for again and again in each cycle.
+        renumbered = tuple((op, Parameter(i, p.type, p.many)) for i, (op, p) in enumerate(self.comparisons))
+        object.__setattr__(self, "form", (self.column, renumbered))
         object.__setattr__(self, "is_point", _has_point(self.comparisons))
 
     @property
@@ -121,6 +128,12 @@ class Plan:
         The predicate, flattened; empty if every row matches.
     accesses : tuple of Access
         Points before intervals.
+    comparisons : tuple of Access
+        The accesses that are one interval of stored values: not lists, patterns or string ranges.
+    residual : tuple of Term
+        The conjuncts that `comparisons` do not cover.
+    output : bytes
+        Equal for reads that can share a collector; empty if the output has parameters or a limit.
     composites : tuple of Composite
     computed : tuple of Computed
     parameters : tuple of Parameter
@@ -129,11 +142,21 @@ class Plan:
     tested, assigned, used : frozenset of int
         Column ids: in the predicate; written by an update or given by an
         insert or upsert; occurring anywhere.
+    is_read, gives_rows : bool
+        Whether the statement is a read; an insert or upsert.
+    fixes_key : bool
+        Whether equalities cover the primary key.
+    is_simple : bool
+        Whether the cost per row is small and fixed: plain comparisons, and only columns, parameters,
+        their sums and differences, or counts elsewhere.
     """
 
     shape: Shape
     conjuncts: tuple[Term, ...]
     accesses: tuple[Access, ...]
+    comparisons: tuple[Access, ...]
+    residual: tuple[Term, ...]
+    output: bytes
     composites: tuple[Composite, ...]
     computed: tuple[Computed, ...]
     parameters: tuple[Parameter, ...]
@@ -141,16 +164,10 @@ class Plan:
     tested: frozenset[int]
     assigned: frozenset[int]
     used: frozenset[int]
-
-    @property
-    def is_read(self) -> bool:
-        """Whether the statement is a read."""
-        return self.shape.kind is Kind.READ
-
-    @property
-    def gives_rows(self) -> bool:
-        """Whether the statement is an insert or an upsert."""
-        return self.shape.kind in (Kind.INSERT, Kind.UPSERT)
+    is_read: bool
+    gives_rows: bool
+    fixes_key: bool
+    is_simple: bool
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> Plan:
@@ -166,10 +183,17 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
     assigned = {assignment.column for assignment in shape.assignments} | set(shape.columns)
     used = assigned.union(*(columns_of(term) for term in terms_of(shape)))
     accesses = _accesses(conjuncts)
+    plain = [(access, places) for access, places in accesses if _is_plain(*access.comparisons[0])]
+    output = msgspec.structs.replace(shape, where=None)
+    residual = _without(conjuncts, frozenset().union(*(places for _, places in plain)))
+    equal = {access.column for access, _ in plain if access.is_point}
     return Plan(
         shape=shape,
         conjuncts=conjuncts,
         accesses=tuple(access for access, _ in accesses),
+        comparisons=tuple(access for access, _ in plain),
+        residual=residual,
+        output=b"" if parameters_of(output) else output.encode(),
         composites=_composites(accesses, conjuncts),
         computed=_computed(conjuncts),
         parameters=parameters_of(shape),
@@ -177,7 +201,27 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
         tested=frozenset().union(*map(columns_of, conjuncts)),
         assigned=frozenset(assigned),
         used=frozenset(used),
+        is_read=shape.kind is Kind.READ,
+        gives_rows=shape.kind in (Kind.INSERT, Kind.UPSERT),
+        fixes_key=bool(schema.primary_key) and all(schema.column(n).id in equal for n in schema.primary_key),
+        is_simple=not residual and _has_simple_output(output),
     )
+
+
+def _has_simple_output(shape: Shape) -> bool:
+    if (
+        shape.group_by
+        or shape.limit is not None
+        or any(each.function != "count" for each in shape.aggregates)
+    ):
+        return False
+    return all(
+        term.op in ("+", "-") and n_nodes(term) <= 3 for term in terms_of(shape) if isinstance(term, Apply)
+    )
+
+
+def _is_plain(op: str, parameter: Parameter) -> bool:
+    return op == "=" or (op in _FLIPPED and not parameter.type.is_textual)
 
 
 def columns_of(term: Term) -> frozenset[int]:

@@ -23,8 +23,7 @@ from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.values import Value
 from crescando.engine.scan import engine as scan
-from crescando.engine.scan.match import join
-from crescando.engine.scan.match import matcher as match
+from crescando.engine.scan.match import comparisons, join
 from crescando.engine.scan.match.group import Coverage
 from crescando.engine.scan.read import rowset
 from crescando.engine.scan.write import inserts as incoming
@@ -111,7 +110,7 @@ def duplicate_keys_born_twice(patch: pytest.MonkeyPatch) -> None:
 
 def errors_are_false(patch: pytest.MonkeyPatch) -> None:
     split = terms.matches
-    patch.setattr(match, "matches", lambda value, n_rows: (split(value, n_rows)[0], None))
+    patch.setattr(terms, "matches", lambda value, n_rows: (split(value, n_rows)[0], None))
 
 
 def nan_is_lowest(patch: pytest.MonkeyPatch) -> None:
@@ -139,6 +138,7 @@ def matches_never_looked_up_again(patch: pytest.MonkeyPatch) -> None:
 
 def text_ranks_stale(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(join.Join, "_count_texts", lambda self: [])
+    patch.setattr(comparisons.Comparisons, "is_stale", False)
 
 
 def tombstones_seen(patch: pytest.MonkeyPatch) -> None:

@@ -72,8 +72,21 @@ class Constants:
         found = self._scalars.get(parameter)
         if found is None:
             pieces = [_scalar(list(some), parameter) for _, some in groupby(self._given, _is_run)]
-            found = self._scalars[parameter] = concatenate(pieces, [len(piece.data) for piece in pieces])
+            found = pieces[0] if len(pieces) == 1 else concatenate(pieces, [len(p.data) for p in pieces])
+            # Scan threads may convert concurrently, and must end up with the same dictionary.
+            found = self._scalars.setdefault(parameter, found)
         return found
+
+    def items(self, index: int) -> list[Any]:
+        """Return one checked scalar parameter of every operation as Python objects."""
+        items: list[Any] = []
+        for piece in self._given:
+            items += (
+                piece.parameters[index].to_list()
+                if isinstance(piece, Operations)
+                else [row[index] for row in piece]
+            )
+        return items
 
     def many(self, parameter: Parameter) -> Lists:
         """Give one IN list of every operation."""
@@ -83,15 +96,31 @@ class Constants:
         return found
 
     def check(self, parameters: Sequence[Parameter]) -> bool:
-        """Say whether every operation has parameters of the stated types; converts them too."""
+        """Say whether every operation has parameters of the stated types."""
         try:
             for parameter in parameters:
                 if parameter.many:
                     self.many(parameter)
-                else:
+                elif not self._is_evidently_valid(parameter):
                     self.scalar(parameter)
         except (TypeMismatchError, IndexError):
             return False
+        return True
+
+    def _is_evidently_valid(self, parameter: Parameter) -> bool:
+        """Check the common types without building arrays, which most small groups never need."""
+        index, kind = parameter.index, parameter.type
+        accepted, bound = _ACCEPTED.get(kind, int), _BOUNDS.get(kind)
+        if self.n > _LOOP_MAX or kind is DataType.FLOAT32:
+            return False
+        for piece in self._given:
+            if isinstance(piece, Operations):
+                _check_column(piece.parameters[index], kind)
+                continue
+            for row in piece:
+                item: Any = row[index]
+                if item is not None and (type(item) is not accepted or (bound and abs(item) >= bound)):
+                    return False
         return True
 
     def _gather(self, parameter: Parameter) -> Lists:
@@ -162,6 +191,15 @@ _ACCEPTED: dict[DataType, type] = {
     DataType.STRING: str,
     DataType.BYTES: bytes,
 }
+
+_BOUNDS = {
+    kind: 10**kind.precision if kind.is_decimal else 1 << 8 * dtype.itemsize - 1
+    for kind, dtype in PHYSICAL.items()
+    if kind not in _ACCEPTED
+}
+"""Integers of a smaller magnitude fit the type."""
+
+_LOOP_MAX = 512
 
 
 def as_value(items: list[Any], kind: DataType) -> Value:

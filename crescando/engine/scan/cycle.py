@@ -8,26 +8,27 @@ answered at once from the rows that no write touches.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import partial
 
 import numpy as np
 
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.frame import Selection
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.parallel import Workers
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.matcher import Matcher
+from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.group import Group, cover
+from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.match.sharing import Sharing
-from crescando.engine.scan.read.collector import Families, Readers
+from crescando.engine.scan.read.collector import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
 from crescando.engine.scan.write.inserts import KeySlots, arrive
 from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.replay import Replay, updated_columns
-from crescando.engine.scan.write.write_set import Images, Origins
+from crescando.engine.scan.write.write_set import Images
 from crescando.engine.scan.write.writer import Tally, Writer
 from crescando.engine.storage.table import Table
 from crescando.types import KeyRange
@@ -35,6 +36,11 @@ from crescando.types import KeyRange
 PART_LOOKS_MIN = 1 << 18
 """A part of a pass has rows for so many looks at least, a nanosecond each: handing it over takes
 about a quarter of a millisecond of processor time (measured)."""
+
+_WHOLE_READS_MAX = 8
+"""More reads of all rows than this get small blocks, since reads are cancelled only between blocks."""
+
+_NONE: I64 = np.zeros(0, np.int64)
 
 
 class Cycle:
@@ -56,7 +62,7 @@ class Cycle:
         self,
         table: Table,
         groups: Sequence[Group],
-        arcs: Sequence[KeyRange],
+        arcs: tuple[KeyRange, ...],
         n_operations: int,
         evaluator: Evaluator,
         sample: Sample,
@@ -65,26 +71,21 @@ class Cycle:
         self._groups = groups
         self._arcs = arcs
         self._evaluator = evaluator
-        self._origins = Origins()
+        self._writes = [group for group in groups if not group.plan.is_read]
         self._tally = Tally(n_operations, arcs)
-        updated = updated_columns(groups)
-        uncertain = [i for i, group in enumerate(groups) if group.plan.tested & updated]
+        updated = updated_columns(self._writes)
+        uncertain = [i for i, group in enumerate(groups) if group.plan.tested & updated] if updated else ()
         self._found = Found(groups, n_operations, uncertain)
         self._incoming = {i: arrive(g, table, arcs) for i, g in enumerate(groups) if g.plan.gives_rows}
         self._slots = KeySlots(table, tuple(self._incoming.values())) if self._incoming else None
-        self._slot_images: I64 = np.full(0 if self._slots is None else self._slots.n_slots, -1)
-        self._matchers = {
-            i: Matcher(g.plan, g.constants, g.every, table, evaluator, sample)
-            for i, g in enumerate(groups)
-            if not g.plan.gives_rows
-        }
-        reads = {i: matcher for i, matcher in self._matchers.items() if groups[i].plan.is_read}
-        writes = {i: matcher for i, matcher in self._matchers.items() if i not in reads}
-        families = Families(groups, table.key_ids, evaluator)
-        self._readers = Readers(families)
-        self._search = Search(
-            table, groups, evaluator, Sharing(reads, table), Sharing(writes, table), families, self._slots
-        )
+        self._slot_images: I64 = _NONE if self._slots is None else np.full(self._slots.n_slots, -1)
+        self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
+        self._coverage = cover(groups, n_operations, arcs)
+        families = Families(groups, n_operations, table.key_ids, evaluator)
+        self._search = Search(groups, self._matcher, self._coverage, families, self._slots)
+        # The first part of the pass collects what the others find.
+        self._first = Part(self._search, self._found)
+        self._origins, self._readers = self._first.origins, self._first.readers
 
     @property
     def n_dirty(self) -> int:
@@ -93,24 +94,26 @@ class Cycle:
 
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
         """Match all rows, in one part or several."""
-        search, table = self._search, self._table
-        n_looks = search.n_looks
-        n_parts = min(workers.width, max(table.n_stored * n_looks // PART_LOOKS_MIN, 1))
-        divided = table.parts(n_parts, block_rows or search.block_rows)
-        parts = [Part(search, blocks, self._found.fresh()) for blocks in divided]
-        if len(parts) > 1:
-            search.get_ready()
-        workers.run([partial(part.scan, cancelled) for part in parts])
-        for part in parts:
-            self._join(part)
-
-    def _join(self, part: Part) -> None:
-        """Take over what a part found."""
-        first = self._origins.join(part.origins)
-        self._found.join(part.found, first)
-        self._readers.join(part.readers)
-        for slots, images in zip(part.slots, part.slot_images, strict=True):
-            self._slot_images[slots] = first + images
+        matcher, table, n_parts = self._matcher, self._table, 1
+        if workers.width > 1:
+            n_looks = matcher.n_looks + (0 if self._slots is None else self._slots.n_looks)
+            n_parts = min(workers.width, max(int(table.n_stored * n_looks) // PART_LOOKS_MIN, 1))
+        is_cut = self._coverage is not None and any(self._coverage.is_cut)
+        n_whole = sum(len(self._groups[index].members) for index in matcher.whole)
+        block_rows = block_rows or matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
+        divided = table.parts(n_parts, block_rows)
+        if n_parts == 1:
+            self._first.scan(divided[0], cancelled)
+        else:
+            matcher.get_ready()
+            parts = [self._first, *(Part(self._search, self._found.fresh()) for _ in divided[1:])]
+            workers.run(
+                [partial(part.scan, blocks, cancelled) for part, blocks in zip(parts, divided, strict=True)]
+            )
+            for part in parts[1:]:
+                self._first.join(part)
+        for slots, images in zip(self._first.slots, self._first.slot_images, strict=True):
+            self._slot_images[slots] = images
 
     def finish(self, answers: Answers, workers: Workers) -> None:
         """Replay the images, put them back, and hand out all answers."""
@@ -120,9 +123,8 @@ class Cycle:
             self._replay()
         for reader in self._readers.all():
             answers.read(reader, workers)
-        for group in self._groups:
-            if not group.plan.is_read:
-                answers.wrote(group, self._tally)
+        for group in self._writes:
+            answers.wrote(group, self._tally)
 
     def _is_plain_load(self) -> bool:
         """Say whether the batch only brings new rows of distinct keys, so that no order matters."""
@@ -155,7 +157,7 @@ class Cycle:
             self._groups,
             self._incoming,
             self._slot_images,
-            self._matchers,
+            self._rematch,
             self._found,
             self._readers,
             writer,
@@ -163,6 +165,17 @@ class Cycle:
         )
         replay.run(self._found.counts())
         images.write_back()
+
+    def _rematch(
+        self, images: Images, rows: I64, indices: list[int], start: int, stop: int
+    ) -> Iterator[tuple[int, Matched]]:
+        """Match row images within each read's scope; see `replay.Rematch`."""
+        for found in self._matcher.rematch(Selection(images, rows), indices, start, stop):
+            found.rows = at = rows[found.rows]
+            if self._coverage is not None:
+                seen = self._coverage.visible(found.operations, images.arc[at], images.position[at])
+                found = found if seen is None else found.pick(seen)
+            yield from self._matcher.by_group(found)
 
     def _make_images(self) -> Images:
         if self._slots is None:

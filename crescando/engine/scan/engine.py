@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import weakref
 from collections.abc import Iterable, Iterator, Sequence
+from math import inf
 from operator import attrgetter
 from typing import Any
 
@@ -26,15 +27,16 @@ from crescando.engine.scan.bulk.range_snapshot import ScanImage, take_in
 from crescando.engine.scan.bulk.staging import Loads
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.match.explain import explain
-from crescando.engine.scan.match.group import Group, cover
+from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.scan.results import Answers
+from crescando.engine.scan.write.direct import Direct
 from crescando.engine.scan.write.writer import Tally
 from crescando.engine.statement.arcs import check_held, checked_arcs
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
 from crescando.engine.statement.operations import Entry, Members, Plain, by_shape, last_position, merge
-from crescando.engine.statement.shape import Column, Kind, Shape
+from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
 from crescando.engine.storage.table import Table
 from crescando.engine.validate import StaleShape, validate_parameters
@@ -44,6 +46,12 @@ from crescando.schema import TableSchema
 from crescando.types import NO_POSITION, KeyRange, Scope
 
 _PLANS_MAX = 4_096
+
+_BRIEF_BYTES = 8 << 20
+"""The estimated size of the values that a brief batch may read or write; see `ScanEngine.is_brief`."""
+
+_BRIEF_TABLE_ROWS = 1 << 20
+"""The largest table that a brief batch may scan."""
 
 _COUNTERS = (
     "cycles",
@@ -74,7 +82,9 @@ class ScanEngine:
         self._arcs: tuple[KeyRange, ...] = ()
         self._tables: dict[int, Table] = {}
         self._plans: dict[tuple[bytes, int], Plan | Exception] = {}
+        self._plans_by_id: dict[int, tuple[Shape, int, Plan | Exception]] = {}
         self._evaluator = Evaluator()
+        self._direct = Direct(self._evaluator)
         self._executed = int(NO_POSITION)
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: ScanEngine | None = None
@@ -183,6 +193,35 @@ class ScanEngine:
             results += self._execute_plain(plain, told, cancelled)
         return results
 
+    def is_brief(self, operations: Sequence[Entry]) -> bool:
+        """Whether a few operations should take only milliseconds, even with the most common constants."""
+        n_bytes, sizes = 0.0, dict[int, float]()
+        for each in operations:
+            if not isinstance(each, Operation) or (
+                each.shape.columns and not isinstance(each.parameters, Row)
+            ):
+                return False
+            if id(each.shape) not in sizes:
+                sizes[id(each.shape)] = self._bytes_max(each.shape)
+            n_bytes += sizes[id(each.shape)]
+        return n_bytes <= _BRIEF_BYTES and not self._untidy
+
+    def _bytes_max(self, shape: Shape) -> float:
+        table = self._tables.get(shape.table)
+        if table is None or table.hidden:
+            return inf
+        plan = self._plan(shape, table)
+        if isinstance(plan, Exception) or not plan.is_simple:
+            return inf
+        width = 32 * len(plan.used) + sum([table.pools[c].longest for c in plan.used if c in table.pools])
+        if plan.gives_rows or plan.fixes_key:
+            return inf if table.needs_upkeep else width
+        if table.n_stored > _BRIEF_TABLE_ROWS:
+            return inf
+        sample = self._sample(table)
+        share = min([sample.peak(each) for each in plan.comparisons if each.is_point], default=1.0)
+        return max(width, 32) * share * table.n_stored
+
     def _stretches(
         self, operations: Sequence[Entry]
     ) -> Iterator[tuple[list[Plain], list[tuple[LoadStep, Written | Failed]]]]:
@@ -214,6 +253,23 @@ class ScanEngine:
         answers = Answers(senders)
         for step, outcome in told:
             answers.loaded(step.sender, outcome)
+        rest, n_operations, n_dirty = self._direct.execute(operations, self._tables, answers.add)
+        self._counters["dirty_rows"] += n_dirty
+        if n_dirty:
+            for sample in self._samples.values():
+                sample.note_changed(n_dirty)
+        if rest:
+            n_operations += self._execute_cycles(rest, answers, cancelled)
+        # What was staged late has a place before what was executed meanwhile.
+        if operations:
+            self._executed = max(self._executed, last_position(operations[-1]))
+        if told:
+            self._executed = max(self._executed, told[-1][0].position)
+        self._count(n_operations)
+        return answers.results(self._executed)
+
+    def _execute_cycles(self, operations: list[Plain], answers: Answers, cancelled: Cancelled | None) -> int:
+        """Run one cycle per table; return the number of operations."""
         by_table: dict[int, list[tuple[Shape, Members]]] = {}
         n_operations = 0
         for shape, members in by_shape(operations):
@@ -232,11 +288,7 @@ class ScanEngine:
             kept = _without(groups, refused) if refused else groups
             if kept:
                 self._execute_on(table, kept, n_operations, answers, cancelled)
-        last = (*map(last_position, operations[-1:]), *(step.position for step, _ in told[-1:]))
-        # What was staged late has a place before what was executed meanwhile.
-        self._executed = max(self._executed, *last)
-        self._count(n_operations)
-        return answers.results(self._executed)
+        return n_operations
 
     def _tidy_up(self, table_id: int) -> None:
         """Compact a table that rows have left, since perhaps nobody asks anything of it any more."""
@@ -324,7 +376,10 @@ class ScanEngine:
 
     def _plan(self, shape: Shape, table: Table) -> Plan | Exception:
         """Give the plan of a shape, or why it has none; kept by canonical encoding."""
-        key = (shape.encode(), table.schema.version)
+        version, known = table.schema.version, self._plans_by_id.get(id(shape))
+        if known is not None and known[1] == version:
+            return known[2]
+        key = (shape.encode(), version)
         found = self._plans.get(key)
         if found is None:
             try:
@@ -334,6 +389,10 @@ class ScanEngine:
             if len(self._plans) >= _PLANS_MAX:
                 self._plans.clear()
             self._plans[key] = found
+        if len(self._plans_by_id) >= _PLANS_MAX:
+            self._plans_by_id.clear()
+        # Holding the shape prevents its id from being reused.
+        self._plans_by_id[id(shape)] = shape, version, found
         return found
 
     def _execute_on(
@@ -396,7 +455,7 @@ class ScanEngine:
             if len(members) == 0:
                 return None
             constants = Constants(members.given)
-        return Group(plan, members, constants, cover(members, self._arcs) if plan.is_read else None)
+        return Group(plan, members, constants)
 
 
 def _without(groups: list[Group], refused: tuple[int, ...]) -> list[Group]:

@@ -20,6 +20,8 @@ from crescando.engine.transactions import Transactions
 from crescando.engine.write_results import Written, cut_written, join_written
 from crescando.types import ProcessId
 
+_NOBODY = ProcessId("", "")
+
 
 class Answers:
     """Results by sender, in the order in which senders first spoke.
@@ -66,25 +68,37 @@ class Answers:
             some = written if len(places) == len(written) else written.keep(places)
             self._parts[sender][2].append(some)
 
+    def add(self, sender: ProcessId, result: Rows | Written) -> None:
+        """Report the result of an operation that was executed outside a cycle."""
+        self._parts[sender][0 if isinstance(result, Rows) else 2].append(result)
+
     def loaded(self, sender: ProcessId, outcome: Written | Failed) -> None:
         """Tell what a step of a load did."""
         self._parts[sender][3 if isinstance(outcome, Failed) else 2].append(outcome)
 
     def results(self, executed: int) -> list[Results]:
         """Give the `Results` of each sender, further ones for long answers; `process` is left to the role."""
-        nobody = ProcessId("", "")
         for sender, fault in self.transactions.failed():
             self._parts[sender][3].append(fault)
         given: list[Results] = []
         for sender, (rows, partials, written, failed) in self._parts.items():
+            if len(rows) + len(partials) + len(written) <= 1 and not (written and _may_be_long(written[0])):
+                given.append(
+                    Results(_NOBODY, sender, executed, (*rows,), (*partials,), (*written,), (*failed,))
+                )
+                continue
             first, *others = _packed([*rows, *partials])
             packs = cut_written(join_written(written), PIECE_BYTES) if written else []
-            given.extend(Results(nobody, sender, executed, written=(pack,)) for pack in packs[:-1])
+            given.extend(Results(_NOBODY, sender, executed, written=(pack,)) for pack in packs[:-1])
             given.append(
-                Results(nobody, sender, executed, *_by_kind(first), tuple(packs[-1:]), tuple(failed))
+                Results(_NOBODY, sender, executed, *_by_kind(first), tuple(packs[-1:]), tuple(failed))
             )
-            given.extend(Results(nobody, sender, executed, *_by_kind(pack)) for pack in others)
+            given.extend(Results(_NOBODY, sender, executed, *_by_kind(pack)) for pack in others)
         return given
+
+
+def _may_be_long(written: Written) -> bool:
+    return len(written) > 1 or bool(written.remarks)
 
 
 def _packed(pieces: list[Rows | Partials]) -> list[list[Rows | Partials]]:

@@ -8,64 +8,34 @@ what one part would have found.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Iterable, Sequence
+from typing import NamedTuple
 
 import numpy as np
 
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.fused import Evaluator
-from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.match.sharing import Sharing
+from crescando.engine.expressions.values import both_valid
+from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.group import Coverage, Group
+from crescando.engine.scan.match.index import PIECE_PAIRS
+from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read.collector import Families, Readers
 from crescando.engine.scan.write.inserts import KeySlots
 from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.write_set import Origins
 from crescando.engine.storage.segment import Block
-from crescando.engine.storage.table import Table
 from crescando.types import ProcessId
 
 
-@dataclass(frozen=True, slots=True)
-class Search:
-    """What a pass looks for; the same for all its parts.
+class Search(NamedTuple):
+    """What all parts of a pass look for; `slots` are the keys of the rows that the batch inserts."""
 
-    Attributes
-    ----------
-    table : Table
-    groups : sequence of Group
-    evaluator : Evaluator
-    reads, writes : Sharing
-        Of the groups that look for rows, by index of the group.
-    families : Families
-        Which reads share a reader.
-    slots : KeySlots or None
-        The keys of rows that the batch brings.
-    """
-
-    table: Table
     groups: Sequence[Group]
-    evaluator: Evaluator
-    reads: Sharing
-    writes: Sharing
+    matcher: BatchMatcher
+    coverage: Coverage | None
     families: Families
     slots: KeySlots | None
-
-    @property
-    def n_looks(self) -> int:
-        """How many times each row is looked at."""
-        return self.reads.n_looks + self.writes.n_looks + (self.slots is not None)
-
-    @property
-    def block_rows(self) -> int:
-        """How many rows to look at in one go."""
-        return min(self.reads.block_rows, self.writes.block_rows)
-
-    def get_ready(self) -> None:
-        """Make what would otherwise be made when the first block is met."""
-        self.reads.get_ready()
-        self.writes.get_ready()
 
 
 class Part:
@@ -74,7 +44,6 @@ class Part:
     Parameters
     ----------
     search : Search
-    blocks : sequence of Block
     found : Found
         Of nothing yet.
 
@@ -90,41 +59,96 @@ class Part:
         Keys of incoming rows that stored rows have, and these rows' places in `origins`.
     """
 
-    def __init__(self, search: Search, blocks: Sequence[Block], found: Found) -> None:
+    def __init__(self, search: Search, found: Found) -> None:
         self._search = search
-        self._groups = search.groups
-        self._blocks = blocks
         self.readers = Readers(search.families)
         self.origins = Origins()
         self.found = found
         self.slots: list[I64] = []
         self.slot_images: list[I64] = []
 
-    def scan(self, cancelled: Cancelled | None = None) -> None:
+    def join(self, other: Part) -> None:
+        """Take over what a later part found."""
+        first = self.origins.join(other.origins)
+        self.found.join(other.found, first)
+        self.readers.join(other.readers)
+        self.slots += other.slots
+        self.slot_images += [first + images for images in other.slot_images]
+
+    def scan(self, blocks: Sequence[Block], cancelled: Cancelled | None = None) -> None:
         """Match every block: gather the rows that writes may change, answer reads on the others."""
         known: Collection[tuple[ProcessId, int]] = ()
+        remaining = None
         # Rows that are NULL or ERROR hold anything, on which arithmetic may complain in vain;
         # what NumPy is told about that holds for one thread.
         with np.errstate(all="ignore"):
-            for block in self._blocks:
+            for block in blocks:
                 unwanted = known if cancelled is None else cancelled()
                 if unwanted is not known:
                     known = unwanted
                     if known:
-                        self.readers.cancel(known)
-                live = block.live()
+                        remaining = self.readers.cancel(known)
                 block.keep(True)
-                self._read(block, live, self._find_dirty(block, live))
+                self._scan_block(block, remaining)
                 block.keep(False)
 
-    def _find_dirty(self, block: Block, live: Mask | None) -> Mask | None:
+    def _scan_block(self, block: Block, wanted: Mask | None) -> None:
+        groups, matcher, coverage, _, _ = self._search
+        live, arc = block.live(), block.segment.arc
+        if coverage is not None and (blind := coverage.skipped(arc)) is not None:
+            wanted = both_valid(wanted, ~blind)
+        whole = None
+        if matcher.whole and not (coverage is not None and coverage.is_cut[arc]):
+            is_whole = matcher.mask(matcher.whole)
+            whole, wanted = both_valid(wanted, is_whole), both_valid(wanted, ~is_whole)
+        writes, reads = self._match(block, wanted, live)
+        dirty = self._find_dirty(block, writes)
+        self._read(block, reads, dirty)
+        if whole is None:
+            return
+        if dirty is not None:
+            self._read(block, matcher.scan(block, whole, both_valid(live, dirty)), dirty)
+            live = both_valid(live, ~dirty)
+        for index in matcher.whole:
+            places = groups[index].order[whole[groups[index].order]]
+            if len(places):
+                self.readers.add_block(block, places, live)
+
+    def _match(
+        self, block: Block, wanted: Mask | None, live: Mask | None
+    ) -> tuple[Iterable[Matched], Iterable[Matched]]:
+        """Return the matches of the writes and of the reads, from one pass unless they are too many."""
+        matcher, is_write = self._search.matcher, self._search.matcher.is_write
+        chunks = matcher.scan(block, wanted, live)
+        if is_write is None:
+            return (), chunks
+        if not self._search.families:
+            return chunks, ()
+        held, n_pairs = [], 0
+        for found in chunks:
+            held.append(found)
+            n_pairs += len(found.rows)
+            if n_pairs > PIECE_PAIRS:
+                return matcher.scan(block, is_write, live), matcher.scan(
+                    block, both_valid(wanted, ~is_write), live
+                )
+        if not held:
+            return (), ()
+        found = Matched.join(held)
+        written = is_write[found.operations]
+        if not np.count_nonzero(written):
+            return (), (found,)
+        return (found.pick(written),), (found.pick(~written),)
+
+    def _find_dirty(self, block: Block, writes: Iterable[Matched]) -> Mask | None:
         """Mark the rows that a write matches at their stored values, or whose key is named."""
         dirty: Mask | None = None
-        for index, found in self._search.writes.match(block, live, lambda _: None):
+        for found in writes:
             if dirty is None:
                 dirty = np.zeros(block.n_rows, np.bool_)
             dirty[found.rows] = True
-            self.found.add(index, found)
+            for index, some in self._search.matcher.by_group(found):
+                self.found.add(index, some)
         slots = self._search.slots
         rows, names = (None, None) if slots is None else slots.find(block)
         if rows is not None and len(rows):
@@ -141,33 +165,15 @@ class Part:
             self.slot_images.append(first + np.searchsorted(gathered, rows))
         return dirty
 
-    def _read(self, block: Block, live: Mask | None, dirty: Mask | None) -> None:
-        """Answer reads from the rows that no write touches."""
-        arc = block.segment.arc
-        blind: dict[int, Mask | None] = {}
-
-        def skipped(index: int) -> Mask | None:
-            if index not in blind:
-                blind[index] = self._blind(index, arc)
-            return blind[index]
-
-        for index, found in self._search.reads.match(block, live, skipped):
-            group = self._groups[index]
-            assert group.coverage is not None
-            kept = group.coverage.inside(found.operations, arc, block, found.rows)
-            if dirty is not None:
-                touched = dirty[found.rows]
-                self.found.add_read(index, found.pick(touched if kept is None else kept & touched))
-                kept = ~touched if kept is None else kept & ~touched
-            if kept is not None:
-                found = found.pick(kept)
-            self.readers.add(index, block, found.rows, found.operations, found.errors)
-
-    def _blind(self, index: int, arc: int) -> Mask | None:
-        """Give the reads of a group that see nothing of an arc, or are not waited for any more."""
-        coverage, cancelled = self._groups[index].coverage, self.readers.cancelled(index)
-        assert coverage is not None
-        unseen = coverage.skipped(arc)
-        if unseen is None or cancelled is None:
-            return cancelled if unseen is None else unseen
-        return unseen | cancelled
+    def _read(self, block: Block, reads: Iterable[Matched], dirty: Mask | None) -> None:
+        """Answer reads from the rows that no write touches, and leave the others to the replay."""
+        coverage = self._search.coverage
+        for found in reads:
+            if coverage is not None:
+                kept = coverage.inside(found.operations, block.segment.arc, block, found.rows)
+                found = found if kept is None else found.pick(kept)
+            if dirty is not None and np.count_nonzero(touched := dirty[found.rows]):
+                for index, some in self._search.matcher.by_group(found.pick(touched)):
+                    self.found.add_read(index, some)
+                found = found.pick(~touched)
+            self.readers.add_matched(block, found)

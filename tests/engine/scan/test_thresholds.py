@@ -20,11 +20,12 @@ from crescando.engine.columns import dictionary
 from crescando.engine.expressions import aggregate, grouping
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
+from crescando.engine.kernels import comparing
 from crescando.engine.parallel import Workers
-from crescando.engine.scan import cycle
+from crescando.engine.scan import cycle, task
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.match import computed, index, join, sampling
+from crescando.engine.scan.match import batch, comparisons, computed, index, join, sampling
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.read import rowset
@@ -73,6 +74,14 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[int, ...]], ...] = (
     (sampling, "SAMPLE_ROWS", (1, 1024)),
     (computed, "VARIANTS_MAX", (0, 1, 16)),
     (scan, "_PLANS_MAX", (1, 4096)),
+    (task, "PIECE_PAIRS", (1, 7, 1 << 18)),
+    (comparisons, "PIECE_PAIRS", (1, 7, 1 << 18)),
+    (comparisons, "SWEEPS_PER_PROBE", (1, 48)),
+    (comparisons, "INDEX_TESTS_MIN", (0,)),
+    (comparisons, "INDEX_SHARE_MAX", (0, 1)),
+    (comparing, "_CROSS_ROWS_MAX", (0, 2048)),
+    (batch, "LARGE_GROUP", (1, 3, 512)),
+    (batch, "COMPOSITE_GROUP", (1, 128)),
 )
 
 

@@ -18,8 +18,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask
-from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex, expand
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, expand
+from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
 """Buckets are made wide enough that an operation's range meets so many at most, on average."""

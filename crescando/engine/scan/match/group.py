@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from functools import lru_cache
 
 import numpy as np
 from numpy.typing import NDArray
@@ -19,14 +20,14 @@ from crescando.engine.plan import Plan
 from crescando.engine.statement.arcs import NONE, PART, WHOLE, cover_arc
 from crescando.engine.statement.operations import Members
 from crescando.engine.storage.segment import Block
-from crescando.types import KeyRange, Scope
+from crescando.types import FULL_RING, KeyRange, Scope
 
 U64 = NDArray[np.uint64]
 
 
 @dataclass(slots=True)
 class Coverage:
-    """Which rows the reads of a group may see.
+    """Which rows the operations of a batch may see, by their place in it.
 
     Attributes
     ----------
@@ -41,13 +42,13 @@ class Coverage:
     scopes: tuple[Scope, ...]
     arcs: NDArray[np.uint8]
     _is_seen: list[bool] = field(init=False)
-    _is_cut: list[bool] = field(init=False)
+    is_cut: list[bool] = field(init=False)
     _blind: dict[int, Mask] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
         # Asked for every block.
         self._is_seen = (self.arcs != NONE).all(axis=0).tolist()
-        self._is_cut = (self.arcs == PART).any(axis=0).tolist()
+        self.is_cut = (self.arcs == PART).any(axis=0).tolist()
 
     def skipped(self, arc: int) -> Mask | None:
         """Give which operations see nothing of an arc, or None if all see some."""
@@ -70,7 +71,7 @@ class Coverage:
         rows : ndarray of int64, shape (n,)
             Of the block.
         """
-        if not self._is_cut[arc]:
+        if not self.is_cut[arc]:
             return None
         return self.visible(operations, arc, block.positions(rows))
 
@@ -99,18 +100,15 @@ class Group:
     Attributes
     ----------
     plan : Plan
-        Of several shapes that of the first: all give the same plain columns.
+        Of several shapes that of the first: all have the same output.
     members : Members
     constants : Constants
         None of several shapes: each is matched with its own.
-    coverage : Coverage or None
-        Of reads; writes act on every row of the engine.
     """
 
     plan: Plan
     members: Members
     constants: Constants
-    coverage: Coverage | None = None
     every: I64 = field(init=False)
 
     def __post_init__(self) -> None:
@@ -122,10 +120,20 @@ class Group:
         return self.members.order
 
 
-def cover(members: Members, arcs: Sequence[KeyRange]) -> Coverage:
-    """Work out which arcs each operation's scope covers."""
-    table = np.zeros((len(members.scopes), len(arcs)), np.uint8)
-    for row, key_ranges in enumerate(members.scopes):
-        for column, arc in enumerate(arcs):
-            table[row, column] = cover_arc(key_ranges, arc)
-    return Coverage(members.scope, tuple(members.scopes), table)
+def cover(groups: Sequence[Group], n_operations: int, arcs: tuple[KeyRange, ...]) -> Coverage | None:
+    """Return which arcs each operation sees, or None if all see every row, as writes do."""
+    reads = [group.members for group in groups if group.plan.is_read]
+    numbers: dict[Scope, int] = {(FULL_RING,): 0}
+    named = [[numbers.setdefault(scope, len(numbers)) for scope in members.scopes] for members in reads]
+    table = b"".join([_cover_arcs(scope, arcs) for scope in numbers])
+    if table.count(WHOLE) == len(table):
+        return None
+    scope = np.zeros(n_operations, np.int64)
+    for members, own in zip(reads, named, strict=True):
+        scope[members.order] = own[0] if len(own) == 1 else np.array(own)[members.scope]
+    return Coverage(scope, tuple(numbers), np.frombuffer(table, np.uint8).reshape(len(numbers), -1))
+
+
+@lru_cache(maxsize=256)
+def _cover_arcs(scope: Scope, arcs: tuple[KeyRange, ...]) -> bytes:
+    return bytes(cover_arc(scope, arc) for arc in arcs)

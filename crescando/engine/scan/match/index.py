@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.columns.sort_keys import I64, KEY_MAX
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, expand
 from crescando.engine.kernels.plain import FEW, hash_keys
 
 PIECE_PAIRS = 1 << 18
@@ -63,14 +63,6 @@ class Index(Protocol):
             Contiguous integers of any width.
         """
         ...
-
-
-def expand(starts: I64, counts: I64) -> I64:
-    """Give ``start, start + 1, …`` for each run, end to end."""
-    total = int(counts.sum())
-    ends = np.cumsum(counts)
-    runs: I64 = np.arange(total) + np.repeat(starts - (ends - counts), counts)
-    return runs
 
 
 def cut(counts: I64) -> Iterator[tuple[int, int]]:

@@ -16,7 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Pool
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask, float_keys, key_intervals
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask, expand, float_keys, key_intervals
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.frame import Source
 from crescando.engine.expressions.in_list import list_keys
@@ -24,7 +24,7 @@ from crescando.engine.expressions.strings import like_bounds
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.plan import Access, Composite
 from crescando.engine.scan.match.composite import CompositeIndex
-from crescando.engine.scan.match.index import Index, IntervalIndex, Pairs, PointIndex, expand
+from crescando.engine.scan.match.index import Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table

@@ -9,15 +9,16 @@ blocks, or on the cross product where there are few rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
-from crescando.engine.expressions.evaluate import conjunction, evaluate, matches
+from crescando.engine.expressions.evaluate import satisfied
 from crescando.engine.expressions.frame import Frame, Selection, Source
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.strings import literal_heads
@@ -59,14 +60,14 @@ nobody wants: less than a fifth can be saved."""
 Path = Access | Composite | Computed
 
 
-@dataclass(frozen=True, slots=True)
+@dataclass(slots=True)
 class Matched:
     """Some pairs of rows and operations.
 
     Attributes
     ----------
     rows, operations : ndarray of int64, shape (n,)
-        Row of the source; operation as an index into the group.
+        Row of the source; operation as an index into the group, or a place in the batch.
     errors : ndarray of uint8 or None
         The cause where the predicate is an ERROR, 0 where it is TRUE.
     """
@@ -79,6 +80,59 @@ class Matched:
         """Give some of the pairs."""
         errors = None if self.errors is None else self.errors[pairs]
         return Matched(self.rows[pairs], self.operations[pairs], errors)
+
+    def split(self, owner_of: I64, n_owners: int, local_of: I64) -> Iterator[tuple[int, Matched]]:
+        """Yield the pairs by the owner of their operation, which is renumbered by `local_of`."""
+        if len(self.rows) == 0:
+            return
+        local = Matched(self.rows, local_of[self.operations], self.errors)
+        if n_owners == 1:
+            yield 0, local
+            return
+        owners = owner_of[self.operations]
+        if not np.count_nonzero(owners != owners[0]):
+            yield int(owners[0]), local
+            return
+        order, offsets = kernels.active().group_order(owners, n_owners)
+        bounds = offsets.tolist()
+        for owner in (offsets[1:] > offsets[:-1]).nonzero()[0].tolist():
+            yield owner, local.pick(order[bounds[owner] : bounds[owner + 1]])
+
+    @staticmethod
+    def join(chunks: Sequence[Matched]) -> Matched:
+        """Concatenate one or more chunks."""
+        if len(chunks) == 1:
+            return chunks[0]
+        errors = None
+        if any(each.errors is not None for each in chunks):
+            errors = np.concatenate(
+                [
+                    np.zeros(len(each.rows), np.uint8) if each.errors is None else each.errors
+                    for each in chunks
+                ]
+            )
+        rows = np.concatenate([each.rows for each in chunks])
+        return Matched(rows, np.concatenate([each.operations for each in chunks]), errors)
+
+
+def filter_pairs(
+    source: Source,
+    rows: I64,
+    operations: I64,
+    terms: tuple[Term, ...],
+    constants: Constants,
+    evaluator: Evaluator,
+) -> Iterator[Matched]:
+    """Evaluate conjuncts on pairs and keep those where none is FALSE or UNKNOWN."""
+    if len(rows) == 0:
+        return
+    if not terms:
+        yield Matched(rows, operations, None)
+        return
+    mask, errors = satisfied(terms, Frame(source, constants, rows, operations, evaluator))
+    kept = (mask if errors is None else mask | (errors != 0)).nonzero()[0]
+    if len(kept):
+        yield Matched(rows, operations, errors).pick(kept)
 
 
 class Matcher:
@@ -124,13 +178,17 @@ class Matcher:
         self.path = self._choose()
         self._settled = _settled(self.path, constants)
         self._made: Join | ComputedJoin | None = None
+        self._window: tuple[int, int, Matcher] | None = None
 
-    def of_some(self, operations: I64) -> Matcher:
-        """Give a matcher of some of the operations, by the same path."""
-        some = copy(self)
-        some._operations = operations
-        some._made = None
-        return some
+    def window(self, start: int, stop: int) -> Matcher:
+        """Return a matcher of operations ``start:stop``, and possibly earlier ones, by the same path."""
+        if self._window is None or start < self._window[0] or stop != self._window[1]:
+            some = copy(self)
+            some._window = None
+            if stop - start < len(self._operations):
+                some._operations, some._made = self._operations[start:stop], None
+            self._window = start, stop, some
+        return self._window[2]
 
     @property
     def n_looks(self) -> int:
@@ -200,7 +258,7 @@ class Matcher:
             kept = live[rows] if kept is None else kept & live[rows]
         if kept is not None:
             rows, operations = rows[kept], operations[kept]
-        yield from self._filter(source, rows, operations, rest)
+        yield from filter_pairs(source, rows, operations, rest, self._constants, self._evaluator)
 
     def _join(self) -> Join | ComputedJoin | None:
         """Give the operations' index; made when it is first needed."""
@@ -275,30 +333,12 @@ class Matcher:
             if step > 1:
                 chosen = owners % step == 0
                 low, high = low[chosen], high[chosen]
-            n_pairs = self._sample.n_within(path, low, high)
+            n_pairs = sum(self._sample.counts(path, low.tolist(), high.tolist()))
         else:
             join = self._make(path, np.arange(0, n_operations, step))
             n_pairs = sum(len(found) for found, _ in join.probe(self._sample, None))
         share = n_pairs / max(n_rows * -(-n_operations // step), 1)
         return _probes(path) + _PAIR_COST * share * n_operations
-
-    def _filter(
-        self, source: Source, rows: I64, operations: I64, terms: tuple[Term, ...]
-    ) -> Iterator[Matched]:
-        """Evaluate conjuncts on pairs and keep those where none is FALSE or UNKNOWN."""
-        if len(rows) == 0:
-            return
-        if not terms:
-            yield Matched(rows, operations, None)
-            return
-        frame = Frame(source, self._constants, rows, operations, self._evaluator)
-        truth = evaluate(terms[0], frame) if len(terms) == 1 else conjunction(terms, frame)
-        mask, errors = matches(truth, len(rows))
-        if errors is not None:
-            mask = mask | (errors != 0)
-        kept = mask.nonzero()[0]
-        if len(kept):
-            yield Matched(rows[kept], operations[kept], None if errors is None else errors[kept])
 
     def _match_all(self, source: Source, skipped: Mask | None) -> Iterator[Matched]:
         """Match every row of a source without an index."""
@@ -318,12 +358,14 @@ class Matcher:
             for start in range(0, len(operations), step):
                 some = operations[start : start + step]
                 rows, items = np.tile(every, len(some)), np.repeat(some, source.n_rows)
-                yield from self._filter(source, rows, items, self._plan.conjuncts)
+                yield from filter_pairs(
+                    source, rows, items, self._plan.conjuncts, self._constants, self._evaluator
+                )
 
     def _wide(self, source: Source, operation: int) -> Iterator[Matched]:
         """Evaluate the whole predicate of one operation on every row."""
         frame = Frame(source, self._constants, None, operation, self._evaluator)
-        mask, errors = matches(conjunction(self._plan.conjuncts, frame), frame.n_rows)
+        mask, errors = satisfied(self._plan.conjuncts, frame)
         if errors is not None:
             mask = mask | (errors != 0)
         kept = mask.nonzero()[0]

@@ -1,18 +1,16 @@
-"""A sample of a table's rows, by which access paths are chosen.
+"""A sample of a table's rows: the statistics by which access paths are chosen.
 
-Rules of the file: the sample is the same for all shapes of a cycle, so that its columns are gathered
-once, and serves the cycles that follow until so many rows have changed that another one would show it.
-It decides about time and about nothing else.
+The sorted values of each column are kept across cycles until a sizable share of the table has changed.
+They affect only speed.
 """
 
 from __future__ import annotations
 
-from typing import Any
+from bisect import bisect_left, bisect_right
+from collections import Counter
 
 import numpy as np
-from numpy.typing import NDArray
 
-from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value, concatenate, empty
 from crescando.engine.plan import Access
 from crescando.engine.scan.match.join import access_keys
@@ -20,9 +18,12 @@ from crescando.engine.storage.table import Table
 
 SAMPLE_ROWS = 1_024
 
+STALE_SHARE = 1 / 16
+"""The share of rows that may be added, changed or removed before the statistics are collected again."""
+
 
 class Sample:
-    """About `SAMPLE_ROWS` rows, evenly spread, as a source.
+    """Up to `SAMPLE_ROWS` rows, evenly spread, as a source.
 
     Parameters
     ----------
@@ -31,11 +32,14 @@ class Sample:
 
     def __init__(self, table: Table) -> None:
         self._table = table
-        self._layout = _layout(table)
         self._n_changed = 0
+        self._n_stored = table.n_stored
+        self._pools = list(map(id, table.pools.values()))
         self._columns: dict[int, Value] = {}
-        self._ordered: dict[tuple[int, bool], NDArray[Any]] = {}
-        self.n_rows = sum(len(rows) for _, rows in table.sample(SAMPLE_ROWS))
+        self._ordered: dict[tuple[int, bool], list[int]] = {}
+        self._frequencies: dict[int, Counter[int]] = {}
+        self._peaks: dict[int, float] = {}
+        self.n_rows = min(SAMPLE_ROWS, self._n_stored)
 
     def note_changed(self, n_rows: int) -> None:
         """Take note that so many of the table's rows may have been changed where they lie."""
@@ -43,9 +47,9 @@ class Sample:
 
     def is_good(self) -> bool:
         """Say whether a sample that is taken now would be much the same."""
-        # Of so few rows it would hold one.
-        is_changed = self._n_changed * SAMPLE_ROWS > self._table.n_stored
-        return not is_changed and self._layout == _layout(self._table)
+        n_changed = self._n_changed + abs(self._table.n_stored - self._n_stored)
+        pools = list(map(id, self._table.pools.values()))
+        return n_changed <= STALE_SHARE * self._n_stored and pools == self._pools
 
     def column(self, column_id: int) -> Value:
         """Give one column; shape (n_rows,)."""
@@ -54,33 +58,41 @@ class Sample:
             found = self._columns[column_id] = self._gather(column_id)
         return found
 
-    def n_within(self, access: Access, low: I64, high: I64) -> int:
-        """Give how many pairs there are of a row and one of some closed intervals of keys in which it lies.
+    def counts(self, access: Access, low: list[int], high: list[int]) -> list[int]:
+        """Count the sampled rows in each closed interval of keys; see `join.Bounds`."""
+        keys = self._sorted(access)
+        if access.is_point:
+            if access.column not in self._frequencies:
+                self._frequencies[access.column] = Counter(keys)
+            count = self._frequencies[access.column].get
+            return [count(a, 0) if a == b else 0 for a, b in zip(low, high, strict=True)]
+        return [max(bisect_right(keys, b) - bisect_left(keys, a), 0) for a, b in zip(low, high, strict=True)]
 
-        Parameters
-        ----------
-        access : Access
-            What the intervals are of; see `join.Bounds`.
-        low, high : ndarray of int64, shape (n,)
-            Those that are empty count for nothing.
-        """
+    def share(self, access: Access) -> float:
+        """Estimate the share of rows that an equality selects, if constants are distributed like the rows."""
+        keys = self._sorted(access)[::16]
+        return (sum(self.counts(access, keys, keys)) / len(keys) - 1) / self.n_rows if len(keys) else 0.0
+
+    def peak(self, access: Access) -> float:
+        """Estimate the largest share of rows that an equality can select."""
+        if access.column not in self._peaks:
+            keys = self._sorted(access)
+            self._peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(self.n_rows, 1)
+        return self._peaks[access.column]
+
+    def _sorted(self, access: Access) -> list[int]:
         key = access.column, access.is_point
         keys = self._ordered.get(key)
         if keys is None:
             column = self.column(access.column)
-            keys = access_keys(access, column)
-            keys = self._ordered[key] = np.sort(keys if column.valid is None else keys[column.valid])
-        # Where an interval is empty its end may lie before its beginning.
-        counts = np.searchsorted(keys, high, side="right") - np.searchsorted(keys, low, side="left")
-        return int(np.maximum(counts, 0).sum())
+            values = access_keys(access, column)
+            keys = self._ordered[key] = np.sort(values[column.known()]).tolist()
+        return keys
 
     def _gather(self, column_id: int) -> Value:
         values = [block.take(column_id, rows) for block, rows in self._table.sample(SAMPLE_ROWS)]
         lengths = [len(value.data) for value in values]
-        return concatenate(values, lengths) if values else empty(self._table.types[column_id])
-
-
-def _layout(table: Table) -> tuple[Any, ...]:
-    """Give what is another where rows have come, gone or moved, or codes have another meaning."""
-    segments = [(id(segment), segment.n_rows) for segment in table.all_segments()]
-    return table.n_compactions, segments, list(map(id, table.pools.values()))
+        if not values:
+            return empty(self._table.types[column_id])
+        # Columns are gathered on first use, so the table may have changed size between two of them.
+        return concatenate(values, lengths).take(np.arange(self.n_rows) * sum(lengths) // max(self.n_rows, 1))

@@ -19,7 +19,7 @@ from crescando.engine.expressions.frame import Source
 from crescando.engine.plan import Access
 from crescando.engine.scan.match.index import Pairs
 from crescando.engine.scan.match.join import index_column
-from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, Matched, Matcher
+from crescando.engine.scan.match.matcher import Matched, Matcher
 from crescando.engine.storage.table import Table
 
 Skipped = Callable[[int], Mask | None]
@@ -107,11 +107,6 @@ class Sharing:
         """How many times each row is looked at."""
         return sum(self._matchers[index].n_looks for index in self._alone) + len(self._joins)
 
-    @property
-    def block_rows(self) -> int:
-        """How many rows to look at in one go."""
-        return min((matcher.block_rows for matcher in self._matchers.values()), default=POINT_BLOCK_ROWS)
-
     def get_ready(self) -> None:
         """Make the indices of the groups that have one to themselves, which else the first block does."""
         for index in self._alone:
@@ -129,8 +124,10 @@ class Sharing:
         if source.n_rows == 0:
             return
         for index in self._alone:
-            for found in self._matchers[index].match(source, None, skipped(index), live):
-                yield index, found
+            unwanted = skipped(index)
+            if unwanted is None or not unwanted.all():
+                for found in self._matchers[index].match(source, None, unwanted, live):
+                    yield index, found
         for join in self._joins:
             for index, (rows, operations) in join.probe(source):
                 for found in self._matchers[index].check(source, rows, operations, skipped(index), live):

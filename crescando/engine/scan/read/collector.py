@@ -5,17 +5,13 @@ snapshots of changed rows, and the answer does not depend on it. A read with an
 error anywhere in its scope fails as a whole, and alone; so does one that would
 hold more than its limits allow.
 
-The readers of a pass: one for all shapes whose answers have the same columns.
-
-Rules of the file: reads that give the same stored columns differ in what they
-look for only, so one `Reader` collects the rows of all of them, and lays them
-out once. Reads that compute, group or limit have a reader for each shape.
+Shapes with the same `Plan.output` form a *family*, whose results one `Reader` collects and lays out once.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import partial
 
 import numpy as np
@@ -29,9 +25,10 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
 from crescando.engine.expressions.values import Errors, Value, empty, first_cause, to_column
 from crescando.engine.parallel import IN_TURN, Workers, worth
-from crescando.engine.plan import Plan
 from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matched
 from crescando.engine.scan.match.row_errors import Failures
+from crescando.engine.scan.read import whole_blocks
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX, Cut, are_light, cut, sums, weights
 from crescando.engine.scan.read.rowset import AllRows, TopRows
 from crescando.engine.statement.operations import Members, join
@@ -110,10 +107,40 @@ class Reader:
 
     def add(self, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
+        sink = self._grouping or self._top
+        if (
+            sink is not None
+            and errors is None
+            and isinstance(source, Block)
+            and whole_blocks.add_pairs(sink, self._group.plan.shape, source, rows, operations)
+        ):
+            self._drop_crowded()
+            return
         step = max(VALUES_MAX // max(len(self._terms) - len(self._late), 1), 1)
         for start in range(0, len(rows), step):
             some = slice(start, start + step)
             self._add(source, rows[some], operations[some], None if errors is None else errors[some])
+
+    def add_block(self, block: Block, operations: I64, visible: Mask | None) -> None:
+        """Add the visible rows of a block, all of which match each of some grouped or limited reads."""
+        sink = self._grouping or self._top
+        assert sink is not None
+        if whole_blocks.add_block(sink, self._group.plan.shape, block, operations, visible):
+            self._drop_crowded()
+            return
+        for start in range(0, block.n_rows, BLOCK_ROWS):
+            rows = np.arange(start, min(start + BLOCK_ROWS, block.n_rows))
+            rows = rows if visible is None else rows[visible[rows]]
+            step = BLOCK_ROWS // max(len(rows), 1)
+            for first in range(0, len(operations) if len(rows) else 0, step):
+                some = operations[first : first + step]
+                self.add(block, np.tile(rows, len(some)), some.repeat(len(rows)), None)
+
+    def _drop_crowded(self) -> None:
+        if self._grouping is not None:
+            self._drop(self._grouping, self._grouping.crowded(), _CROWDED)
+        else:
+            self._drop(self._rows, self._rows.crowded(), _TOO_LONG)
 
     def _add(self, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
         if errors is not None and errors.any():
@@ -139,13 +166,11 @@ class Reader:
             values = [None if value is None else value.take(kept) for value in values]
         if self._grouping is not None:
             self._group_rows(self._grouping, operations, values)
-            self._drop(self._grouping, self._grouping.crowded(), _CROWDED)
-            return
-        if self._top is not None:
+        elif self._top is not None:
             self._top.add(*self._gathered(self._top, source, rows, operations, values))
         elif len(operations):
             self._rows.add(operations, values, block, None if block is None else rows)
-        self._drop(self._rows, self._rows.crowded(), _TOO_LONG)
+        self._drop_crowded()
 
     def join(self, other: Reader) -> None:
         """Add what another reader of the group has read elsewhere; that one is not used any more."""
@@ -157,10 +182,9 @@ class Reader:
         if self._grouping is not None:
             assert other._grouping is not None
             self._grouping.join(other._grouping)
-            self._drop(self._grouping, self._grouping.crowded(), _CROWDED)
         else:
             self._rows.join(other._rows)
-            self._drop(self._rows, self._rows.crowded(), _TOO_LONG)
+        self._drop_crowded()
 
     def _drop(self, answers: Grouping | AllRows, crowded: list[int], text: str) -> None:
         """Fail reads that hold too much, and forget what they hold."""
@@ -226,7 +250,7 @@ class Reader:
         assert grouping is not None
         self._drop(grouping, grouping.crowded(is_last=True), _CROWDED)
         senders, place = self._layout()
-        offsets, keys, states = grouping.lay_out(place, int(place.max(initial=-1)) + 1)
+        offsets, keys, states = grouping.lay_out(place, sum(len(some) for _, some in senders))
         n_groups = int(offsets[-1])
         keys = keys or [empty(term.type) for term in self._group.plan.shape.group_by]
         weight = weights(keys, n_groups)
@@ -249,7 +273,7 @@ class Reader:
         projections = self._group.plan.shape.projections
         while True:
             senders, place = self._layout()
-            offsets, columns = self._rows.lay_out(place, int(place.max(initial=-1)) + 1, workers)
+            offsets, columns = self._rows.lay_out(place, sum(len(some) for _, some in senders), workers)
             n_rows = int(offsets[-1])
             weight = None if are_light(columns, n_rows) else weights(columns, n_rows)
             if weight is None:
@@ -281,6 +305,12 @@ class Reader:
         sender's are one slice.
         """
         members = self._group.members
+        if (
+            len(members.senders) == 1
+            and self.cancelled is None
+            and not (self._failures.smallest or self._crowded)
+        ):
+            return [(members.senders[0], self._group.every)], self._group.every
         answered = np.ones(len(members), np.bool_)
         answered[[*self._failures.smallest, *self._crowded]] = False
         if self.cancelled is not None:
@@ -322,76 +352,47 @@ def _cut_by_sender(
     for sender, locals_ in senders:
         bounds = offsets[first : first + len(locals_) + 1]
         start, stop = int(bounds[0]), int(bounds[-1])
-        whole = Cut(0, stop - start, 0, len(locals_), 0, False)
-        for piece in (whole,) if weight is None else cut(weight[start:stop], bounds - start):
+        first += len(locals_)
+        if weight is None:
+            yield sender, locals_, Cut(start, stop, 0, len(locals_), 0, False), bounds - start
+            continue
+        for piece in cut(weight[start:stop], bounds - start):
             inner = np.clip(bounds[piece.first : piece.last + 1] - start, piece.start, piece.stop)
             placed = replace(piece, start=piece.start + start, stop=piece.stop + start)
             yield sender, locals_[piece.first : piece.last], placed, inner - piece.start
-        first += len(locals_)
-
-
-@dataclass(frozen=True, slots=True)
-class _Seat:
-    """Whose reader a group of reads has, and what its reads are called there.
-
-    Attributes
-    ----------
-    family : int
-    numbers : ndarray of int64, shape (n_operations,), or None
-        The place of each of the group's reads among those of the family; None if it has only these.
-    """
-
-    family: int
-    numbers: I64 | None
 
 
 class Families:
     """Which groups of a batch share a reader.
 
-    Parameters
+    Attributes
     ----------
-    groups : sequence of Group
-    key_ids : tuple of int
-        Columns of the primary or hidden key.
-    evaluator : Evaluator
+    family_of, number_of : ndarray of int64, shape (n_operations,)
+        By place in the batch, the family of a read and its number there.
     """
 
-    def __init__(self, groups: Sequence[Group], key_ids: tuple[int, ...], evaluator: Evaluator) -> None:
+    def __init__(
+        self, groups: Sequence[Group], n_operations: int, key_ids: tuple[int, ...], evaluator: Evaluator
+    ) -> None:
+        self.groups = groups
         self._key_ids = key_ids
         self._evaluator = evaluator
-        alike: dict[object, list[int]] = {}
+        alike: dict[object, list[Group]] = {}
         for index, group in enumerate(groups):
             if group.plan.is_read:
-                alike.setdefault(_columns(group.plan) or index, []).append(index)
-        self._groups: list[Group] = []
-        self.seats: dict[int, _Seat] = {}
-        for family, indices in enumerate(alike.values()):
-            if len(indices) == 1:
-                self._groups.append(groups[indices[0]])
-                self.seats[indices[0]] = _Seat(family, None)
-            else:
-                self._unite(family, indices, groups)
-
-    def _unite(self, family: int, indices: Sequence[int], groups: Sequence[Group]) -> None:
-        """Seat the reads of several groups together, in the batch's order."""
-        whole = join([groups[index].members for index in indices])
-        order = np.argsort(whole.order)
-        numbers = np.empty(len(order), np.int64)
-        numbers[order] = np.arange(len(order))
-        start = 0
-        for index in indices:
-            stop = start + len(groups[index].members)
-            self.seats[index] = _Seat(family, numbers[start:stop])
-            start = stop
-        # Columns have no parameters: what each shape was given stays with its own group.
-        self._groups.append(Group(groups[indices[0]].plan, whole.pick(order), Constants([])))
+                alike.setdefault(group.plan.output or index, []).append(group)
+        self._united = list(map(_unite, alike.values()))
+        self.family_of: I64 = np.zeros(n_operations, np.int64)
+        self.number_of: I64 = np.zeros(n_operations, np.int64)
+        for family, group in enumerate(self._united):
+            self.family_of[group.order], self.number_of[group.order] = family, group.every
 
     def __len__(self) -> int:
-        return len(self._groups)
+        return len(self._united)
 
     def reader(self, family: int) -> Reader:
         """Give a reader that has read nothing yet."""
-        return Reader(self._groups[family], self._key_ids, self._evaluator)
+        return Reader(self._united[family], self._key_ids, self._evaluator)
 
 
 class Readers:
@@ -414,23 +415,27 @@ class Readers:
 
     def add(self, index: int, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs of a group, by its index; see `Reader.add`."""
-        seat = self._families.seats[index]
-        if seat.numbers is not None:
-            operations = seat.numbers[operations]
-        self._reader(seat.family).add(source, rows, operations, errors)
+        self.add_matched(source, Matched(rows, self._families.groups[index].order[operations], errors))
 
-    def cancel(self, wanted: Collection[tuple[ProcessId, int]]) -> None:
-        """Forget reads, by sender and number; see `Reader.cancel`."""
-        for family in range(len(self._families)):
-            self._reader(family).cancel(wanted)
+    def add_matched(self, source: Source, found: Matched) -> None:
+        """Add pairs of any reads, identified by their place in the batch."""
+        families = self._families
+        for family, some in found.split(families.family_of, len(families), families.number_of):
+            self._reader(family).add(source, some.rows, some.operations, some.errors)
 
-    def cancelled(self, index: int) -> Mask | None:
-        """Give which reads of a group, by its index, are not waited for any more; None if there are none."""
-        seat = self._families.seats[index]
-        reader = self._made.get(seat.family)
-        if reader is None or reader.cancelled is None or seat.numbers is None:
-            return None if reader is None else reader.cancelled
-        return reader.cancelled[seat.numbers]
+    def add_block(self, block: Block, places: I64, visible: Mask | None) -> None:
+        """Add a block to some reads of one group; see `Reader.add_block`."""
+        reader = self._reader(int(self._families.family_of[places[0]]))
+        reader.add_block(block, self._families.number_of[places], visible)
+
+    def cancel(self, unwanted: Collection[tuple[ProcessId, int]]) -> Mask:
+        """Cancel reads by sender and number; return which operations of the batch remain."""
+        remaining = np.ones(len(self._families.family_of), np.bool_)
+        for reader in self.all():
+            reader.cancel(unwanted)
+            if reader.cancelled is not None:
+                remaining[reader.members.order[reader.cancelled]] = False
+        return remaining
 
     def join(self, other: Readers) -> None:
         """Add what was read elsewhere; those readers are not used any more."""
@@ -445,12 +450,9 @@ class Readers:
         return map(self._reader, range(len(self._families)))
 
 
-def _columns(plan: Plan) -> tuple[tuple[str, int], ...]:
-    """Give names and columns that the reads of a shape give, or nothing if they do more than that."""
-    shape = plan.shape
-    if shape.is_grouped or shape.limit is not None:
-        return ()
-    terms = [projection.term for projection in shape.projections]
-    if not all(isinstance(term, ColumnRef) for term in terms):
-        return ()
-    return tuple((p.name, p.term.column) for p in shape.projections if isinstance(p.term, ColumnRef))
+def _unite(groups: list[Group]) -> Group:
+    """Merge the reads of a family in batch order; their output needs no constants."""
+    if len(groups) == 1:
+        return groups[0]
+    whole = join([group.members for group in groups])
+    return Group(groups[0].plan, whole.pick(whole.order.argsort()), Constants([]))

@@ -16,7 +16,6 @@ from crescando.engine.plan import Access, Composite, make_plan
 from crescando.engine.scan.match.join import Bounds, Join
 from crescando.engine.scan.match.matcher import BLOCK_ROWS, POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher
 from crescando.engine.scan.match.sampling import SAMPLE_ROWS, Sample
-from crescando.engine.scan.match.sharing import Sharing
 from crescando.engine.statement.shape import Kind, Shape, Term
 from crescando.schema import DataType
 from tests.engine.workbench import Bench, apply, par, table
@@ -71,7 +70,7 @@ def test_a_sample_counts_what_a_join_finds(bench: Bench, seed: int) -> None:
             low, high, _ = bounds.of(access)
             join = Join(access, bounds, np.arange(len(given)))
             wanted = sum(len(rows) for rows, _ in join.probe(sample, None))
-            assert sample.n_within(access, low, high) == wanted, (where, given)
+            assert sum(sample.counts(access, low.tolist(), high.tolist())) == wanted, (where, given)
             n_found += wanted
     assert n_found > 10_000
 
@@ -85,7 +84,9 @@ def test_lists_count_each_constant(bench: Bench) -> None:
     tests = sample.column(access.column)
     assert tests.valid is not None
     values = tests.data[tests.valid]
-    assert sample.n_within(access, low, high) == sum(np.count_nonzero(values == value) for value in (1, 2, 3))
+    assert sum(sample.counts(access, low.tolist(), high.tolist())) == sum(
+        np.count_nonzero(values == value) for value in (1, 2, 3)
+    )
 
 
 class TestHowLongASampleIsGood:
@@ -105,21 +106,22 @@ class TestHowLongASampleIsGood:
         assert key == 1
         return bench.engine._samples[bench.schema.id]
 
-    def test_it_serves_cycles_while_rows_lie_where_they_lay(self) -> None:
+    def test_it_serves_cycles_until_many_rows_were_added(self) -> None:
         bench = self.small()
         first = self.sample_of(bench)
         assert self.sample_of(bench) is first
         bench.load((1_000, 1, "text 1"))
+        assert self.sample_of(bench) is first
+        bench.load(*((k, 1, "text 1") for k in range(2_000, 2_025)))
         assert self.sample_of(bench) is not first
 
-    def test_it_is_taken_anew_when_so_many_rows_were_updated_that_one_would_show(self) -> None:
+    def test_it_is_taken_anew_when_a_sixteenth_of_the_rows_were_updated(self) -> None:
         bench = Bench(table(("a", INT64), ("s", STRING)))
         bench.load(*((k, k % 3, f"text {k % 50}") for k in range(4 * SAMPLE_ROWS)))
         first = self.sample_of(bench)
         update = bench.update_shape(apply("=", bench.col("k"), par(0, INT64)), a=par(1, INT64))
-        for key in range(100, 104):
-            bench.run(bench.operation(update, key, 8))
-            assert self.sample_of(bench) is first
+        bench.run(*(bench.operation(update, 200 + key, 8) for key in range(SAMPLE_ROWS // 4)))
+        assert self.sample_of(bench) is first
         bench.run(bench.operation(update, 104, 8))
         assert self.sample_of(bench) is not first
 
@@ -183,8 +185,6 @@ def test_only_points_are_looked_for_in_the_largest_blocks(bench: Bench) -> None:
         constants = Constants([[("a", 1, 2)]])
         matchers.append(Matcher(plan, constants, np.zeros(1, np.int64), held, Evaluator()))
         assert matchers[-1].block_rows == block_rows, where
-    assert Sharing(dict(enumerate(matchers[:2])), held).block_rows == WIDE_BLOCK_ROWS
-    assert Sharing(dict(enumerate(matchers)), held).block_rows == BLOCK_ROWS
     composite = Composite((*make_plan(bench.read_shape(point), bench.schema).accesses,), ())
     ranged = make_plan(bench.read_shape(apply("and", low, high)), bench.schema).accesses
     matchers[0].path = composite

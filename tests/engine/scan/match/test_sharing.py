@@ -23,6 +23,12 @@ PATTERNS = ("", "%", "a%", "a", "a_", "_a", "%a", "b%%", "c\0", "c\0%", "ß%", N
 HALF = KeyRange(0, RING_MAX // 2)
 
 
+@pytest.fixture(autouse=True)
+def _large_groups(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Give each shape with two operations its own matcher."""
+    monkeypatch.setattr("crescando.engine.scan.match.batch.LARGE_GROUP", 2)
+
+
 def _bench(engine: Any) -> Bench:
     bench = Bench(table(("s", STRING), ("v", INT64), ("f", FLOAT64)))
     engine.set_arcs([HALF, KeyRange(RING_MAX // 2 + 1, RING_MAX)])

@@ -1,0 +1,224 @@
+"""One table of the plain comparisons of a batch, whatever their shapes (RB13 §3.1).
+
+Each operation is filed under its most selective comparison. A column that leads many selective
+operations gets an index of their constants; all other operations are compared with every row by one
+kernel. Constants are converted column by column, so the NumPy calls do not grow with the shapes.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import lru_cache
+from operator import gt
+from typing import Any
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.columns.string_heap import Texts
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.frame import Source, taken
+from crescando.engine.kernels.comparing import Encoded, sweep, verify
+from crescando.engine.plan import Access
+from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.index import PIECE_PAIRS, Pairs
+from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
+from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.write.keys import compare_physically
+from crescando.engine.statement.shape import Parameter
+from crescando.engine.storage.segment import Block
+from crescando.engine.storage.table import Table
+from crescando.schema import DataType
+
+SWEEPS_PER_PROBE = 48
+"""Probing an index with a row costs about as much as comparing the row for this many operations."""
+
+INDEX_SHARE_MAX = 1 / 512
+"""A comparison that selects a larger share of the rows yields too many candidates to be indexed."""
+
+INDEX_TESTS_MIN = 1 << 20
+"""An index must save this many row comparisons in a block to pay for its calls."""
+
+_FEW_STRINGS = 2
+
+_BASE_MAX = 1 << 62
+"""Offsets from a larger base may wrap around, which breaks their order."""
+
+
+class Comparisons:
+    """The `Plan.comparisons` of some groups; operations are identified by their place in the batch."""
+
+    def __init__(self, table: Table, groups: Sequence[Group], n_operations: int, sample: Sample) -> None:
+        self._table = table
+        alike: dict[object, list[tuple[Access, Group]]] = {}
+        for group in groups:
+            for access in group.plan.comparisons:
+                alike.setdefault(access.form, []).append((access, group))
+        self._accesses = [uses[0][0] for uses in alike.values()]
+        slots, lows, highs, sampled, owners = fields = [list[int]() for _ in range(5)]
+        for slot, uses in enumerate(alike.values()):
+            low, high = _intervals(table, uses)
+            slots += [slot] * len(low)
+            lows += low
+            highs += high
+            sampled += sample.counts(uses[0][0], low, high)
+            for _, group in uses:
+                owners += group.order.tolist()
+        entries = np.array(fields, np.int64)
+        self._n_strings = None
+        if any(map(gt, lows, highs)):
+            possible = np.ones(n_operations, np.bool_)
+            possible[entries[4][entries[1] > entries[2]]] = False
+            entries = entries[:, possible[entries[4]]]
+            self._n_strings = self._count_strings()
+        entries = entries.take(np.lexsort(entries[3:]), axis=1)
+        self._entries: I64 = entries[:3].T.copy()
+        self._owners = entries[4]
+        counts = np.bincount(self._owners, minlength=n_operations)
+        self._starts = np.zeros(n_operations + 1, np.int64)
+        counts.cumsum(out=self._starts[1:])
+        self._operations = counts.nonzero()[0]
+        first = self._starts[self._operations]
+        self._leading = entries[0][first]
+        self._is_selective = entries[3][first] <= sample.n_rows * INDEX_SHARE_MAX
+        self._indexes: dict[int, ColumnIndex] = {}
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether a write may have added a string that an operation was dropped for."""
+        return self._n_strings is not None and self._n_strings != self._count_strings()
+
+    def _count_strings(self) -> int:
+        pools = self._table.pools
+        return sum(len(pools.get(access.column, ())) for access in self._accesses)
+
+    def cost(self, wanted: Mask | None) -> float:
+        """Estimate the cost per row, in index probes."""
+        chosen = slice(None) if wanted is None else wanted[self._operations]
+        leading = self._leading[chosen]
+        n_sweeps = len(leading)
+        if n_sweeps > SWEEPS_PER_PROBE:
+            counts = np.bincount(leading[self._is_selective[chosen]])
+            n_sweeps -= int(np.maximum(counts - SWEEPS_PER_PROBE, 0).sum())
+        return n_sweeps / SWEEPS_PER_PROBE
+
+    def match(self, source: Source, wanted: Mask | None) -> Iterator[Pairs]:
+        """Yield the pairs of rows, including tombstones, and wanted operations whose comparisons hold."""
+        operations, leading, selective = self._operations, self._leading, self._is_selective
+        if wanted is not None:
+            chosen = wanted[operations].nonzero()[0]
+            operations, leading, selective = operations[chosen], leading[chosen], selective[chosen]
+        if len(operations) == 0:
+            return
+        slots: Sequence[int] = range(len(self._accesses))
+        if wanted is not None:
+            slots = np.bincount(self._entries[:, 0][wanted[self._owners]]).nonzero()[0].tolist()
+        columns: list[Encoded | None] = [None] * len(self._accesses)
+        for slot in slots:
+            columns[slot] = _encoded(source, self._accesses[slot].column)
+        skipped = [slot for slot in slots if columns[slot] is None]
+        may_probe = skipped or len(operations) > SWEEPS_PER_PROBE
+        for slot, count in enumerate(np.bincount(leading[selective]).tolist() if may_probe else ()):
+            if count and self._is_worth_probing(source, slot, count):
+                yield from self._probe(source, columns, skipped, slot, wanted)
+                left = ((leading != slot) | ~selective).nonzero()[0]
+                operations, leading, selective = operations[left], leading[left], selective[left]
+        for slot in [slot for slot in skipped if slot in leading]:
+            columns[slot] = _decoded(source, self._accesses[slot].column)
+            skipped.remove(slot)
+        table = self._starts, self._entries
+        for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, PIECE_PAIRS):
+            yield self._test_skipped(source, skipped, *pairs)
+
+    def _is_worth_probing(self, source: Source, slot: int, n_operations: int) -> bool:
+        # Sequential codes are searched without reading each row.
+        if isinstance(source, Block) and source.counts_up(self._accesses[slot].column):
+            return True
+        return (n_operations - SWEEPS_PER_PROBE) * source.n_rows >= INDEX_TESTS_MIN
+
+    def _probe(
+        self,
+        source: Source,
+        columns: list[Encoded | None],
+        skipped: list[int],
+        slot: int,
+        wanted: Mask | None,
+    ) -> Iterator[Pairs]:
+        access, index = self._accesses[slot], self._indexes.get(slot)
+        if index is None:
+            # Threads that race here build equal indexes.
+            led = self._operations[(self._leading == slot) & self._is_selective]
+            _, low, high = self._entries[self._starts[led]].T
+            index = self._indexes[slot] = index_column(access, self._table, low, high, led)
+        for rows, operations in index.pairs(source, access.column):
+            if len(self._entries) > len(self._operations):
+                pairs = kernels.selected(verify)(columns, self._starts, self._entries, rows, operations)
+                rows, operations = self._test_skipped(source, skipped, *pairs)
+            kept = slice(None) if wanted is None else wanted[operations]
+            yield rows[kept], operations[kept]
+
+    def _test_skipped(self, source: Source, slots: list[int], rows: I64, operations: I64) -> Pairs:
+        """Test the columns that the kernel cannot read, decoding only the surviving rows."""
+        for slot in slots if len(rows) else ():
+            entries = (self._entries[:, 0] == slot).nonzero()[0]
+            entry_of = np.full(len(self._starts), -1)
+            entry_of[self._owners[entries]] = entries
+            at = entry_of[operations]
+            kept = at < 0
+            tested = (~kept).nonzero()[0]
+            value = taken(source, self._accesses[slot].column, rows[tested])
+            keys, at = value_keys(value), at[tested]
+            kept[tested] = (keys >= self._entries[at, 1]) & (keys <= self._entries[at, 2]) & value.known()
+            rows, operations = rows[kept], operations[kept]
+        return rows, operations
+
+
+def _intervals(table: Table, uses: list[tuple[Access, Group]]) -> tuple[list[int], list[int]]:
+    """Convert the constants of comparisons with the same `Access.form` to closed intervals of keys."""
+    access = uses[0][0]
+    kind, pool = table.types[access.column], table.pools.get(access.column)
+    lists: list[list[Any]] = [[] for _ in access.comparisons]
+    for each, group in uses:
+        for values, (_, parameter) in zip(lists, each.comparisons, strict=True):
+            values += group.constants.items(parameter.index)
+    _, comparisons = access.form
+    if pool is not None and len(lists) == 1:
+        strings = [each for each in dict.fromkeys(lists[0]) if each is not None]
+        is_few = len(strings) <= _FEW_STRINGS
+        found = map(pool.find, strings) if is_few else pool.find_texts(Texts.of(strings)).tolist()
+        known = {None: -1, **dict(zip(strings, found, strict=True))}
+        codes = [known[each] for each in lists[0]]
+        # The code of a missing string, -1, makes the interval empty.
+        return [max(code, 0) for code in codes] if -1 in codes else codes, codes
+    if _are_keys(kind, comparisons) and None not in lists[0] and None not in lists[-1]:
+        return lists[0], lists[-1]
+    low, high, _ = bounds_of(comparisons, kind, pool, Constants([list(zip(*lists, strict=True))]))
+    return low.tolist(), high.tolist()
+
+
+@lru_cache(maxsize=256)
+def _are_keys(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
+    """Whether the constants are the bounds of the interval, without conversion."""
+    is_closed = [op for op, _ in comparisons] in (["="], [">=", "<="])
+    return is_closed and all(compare_physically(kind, given.type) for _, given in comparisons)
+
+
+def _encoded(source: Source, column_id: int) -> Encoded | None:
+    """Return a column in the kernel's format, or None if stored rows would have to be decoded."""
+    if not isinstance(source, Block):
+        return _decoded(source, column_id)
+    lane, bits = source.segment.data[column_id], source.segment.valid.get(column_id)
+    valid = None if bits is None else bits.packed
+    if isinstance(lane, np.ndarray):
+        return None if lane.dtype.kind == "f" else (lane, 0, 1, valid, source.start)
+    if isinstance(lane, Narrowed) and lane.scale > 0 and abs(lane.base) < _BASE_MAX:
+        return lane.numbers, lane.base, lane.scale, valid, source.start
+    return None
+
+
+def _decoded(source: Source, column_id: int) -> Encoded:
+    value = source.column(column_id)
+    valid = None if value.valid is None else np.packbits(value.valid, bitorder="little")
+    return value_keys(value), 0, 1, valid, 0
