@@ -6,6 +6,7 @@ import time
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any, get_args
 
 from crescando.client.binder.arguments import (
@@ -444,20 +445,20 @@ class Table:
         *options: Any,
     ) -> Any:
         """Run a read; if it does not fit the cached schema, retry once with the current one."""
-        read = (self._desk, self.name, params, build, where, None, *options)
+        read = partial(submit_once, self._desk, self.name, params, build, where, None, *options)
         known = self._desk.backend.catalog().get(self.name)
         try:
-            handle = submit_once(*read)
+            handle = read()
         except SCHEMA_ERRORS:
             if not self._has_changed(known, timeout_s):
                 raise
-            handle = submit_once(*read)
+            handle = read()
         began_s = time.monotonic()
         try:
             return handle.only_result(timeout_s)
         except ReadInterruptedError:
             left_s = (self._desk.timeout_s if timeout_s is None else timeout_s) - (time.monotonic() - began_s)
-            return submit_once(*read).only_result(max(0.0, left_s))
+            return read().only_result(max(0.0, left_s))
 
     def _has_changed(self, known: TableSchema | None, timeout_s: float | None) -> bool:
         desk = self._desk

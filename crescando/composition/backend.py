@@ -22,7 +22,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail, resolve, then
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
 from crescando.composition.client_queue import Submitted, Unsettled
-from crescando.engine.statement.shape import encode_parameters
+from crescando.engine.statement.shape import Kind, encode_parameters
 from crescando.errors import (
     LOAD_GONE,
     ClosedError,
@@ -37,7 +37,7 @@ from crescando.errors import (
 from crescando.process import Handle
 from crescando.protocol.messages import AskPinned, Explain, ReadReplica
 from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
-from crescando.protocol.requests import Explanation, LoadBegin, ReadOutcome, Request, WriteOutcome
+from crescando.protocol.requests import Alike, Explanation, LoadBegin, ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, n_requests
 from crescando.routing.control import (
@@ -105,7 +105,7 @@ class LoopBackend:
         self._callbacks: dict[int, _Done] = {}
         self._asked: set[Future[Any]] = set()
         """What is waited for beside operations."""
-        self._next_token = self._last_taken = 0
+        self._next_token = self._last_taken = self._last_write = 0
         self._is_pipelining = False
         self._tables: dict[str, TableSchema] = {}
         self._closed = ""
@@ -138,7 +138,7 @@ class LoopBackend:
             if self._closed:
                 raise ClosedError(self._closed)
             token = pending.number = self._next_token = self._next_token + 1
-            holds = here is None and (self._is_pipelining or self._operations) and request.load is None
+            holds = here is None and bool(self._is_pipelining or self._operations) and request.load is None
             self._operations[token] = pending
             is_first = queue.hold((token, request)) if holds else queue.add((token, request), here)
         if is_first and holds:
@@ -178,6 +178,8 @@ class LoopBackend:
         for kind, entries in groupby(submitted, type):
             for asked in entries if kind is Asked else (Asked(*zip(*entries, strict=True)),):
                 self._last_taken = asked.tokens[-1]
+                if type(asked.requests) is not Alike or asked.requests.shape.kind is not Kind.READ:
+                    self._last_write = self._last_taken
                 self._request(asked)
         self._pump.need_turn()
 
@@ -568,7 +570,8 @@ class LoopBackend:
             if isinstance(each, Executed):
                 told += self._operations.settle(each)
             elif isinstance(each, Stable):
-                self._operations.settle_stable(each.tokens)
+                if min(each.tokens) <= self._last_write:  # Read handles do not report stability.
+                    self._operations.settle_stable(each.tokens)
             else:
                 told += self._complete(each)
         # Whoever is woken by one finds all of them known, and need not wait again.

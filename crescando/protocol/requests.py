@@ -172,20 +172,13 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
         return self.cycle_s + self.backlog_s + self.scan_s + self.each_s
 
     def __str__(self) -> str:
-        found = self.explained
-        if found.fault:
-            return f"{self.process}: not executed: {found.fault}"
-        lines = [
-            f"{self.process}: {found.statement} on {found.table}, {found.n_rows:,} rows in "
-            f"{found.n_blocks:,} blocks, {found.kernels} kernels",
-            *(
-                f"  {'unused' if place else 'chosen'} {path.kind}: {path.text} (cost {path.cost:.1f} per row)"
-                for place, path in enumerate(found.paths)
-            ),
-            f"  {self.cycle_operations:.0f} operations per {1000.0 * self.cycle_s:.1f} ms cycle; "
-            f"{self.queued:,} queued; result expected in {1000.0 * self.expected_s:.1f} ms",
-        ]
-        return "\n".join(lines)
+        plan = f"{self.process}: {self.explained}"
+        if self.explained.fault:
+            return plan
+        return (
+            f"{plan}\n  {self.cycle_operations:.0f} operations per {1000.0 * self.cycle_s:.1f} ms cycle; "
+            f"{self.queued:,} queued; result expected in {1000.0 * self.expected_s:.1f} ms"
+        )
 
 
 class Explanations(tuple[Explanation, ...]):

@@ -54,7 +54,7 @@ class QuickFill:
                 self._integers.append((place, *INTEGER_RANGE[slot.kind]))
             elif convert is None and given is str:
                 self._strings.append(place)
-        self._is_as_given = self._sources == [(place, None) for place in range(len(signature))]
+        self.is_as_given = self._sources == [(place, None) for place in range(len(signature))]
 
     def fill(self, values: tuple[Any, ...]) -> tuple[Any, ...]:
         """Return the parameters of one operation, or raise `Rebind` or `TypeMismatchError`."""
@@ -64,7 +64,7 @@ class QuickFill:
         for place in self._strings:
             if not values[place].isascii():
                 physical(values[place])  # Rejects lone surrogates.
-        if self._is_as_given:
+        if self.is_as_given:
             return values
         return tuple([convert(values[at]) if convert else values[at] for at, convert in self._sources])
 

@@ -64,20 +64,17 @@ class Reach:
         """
         if self.everywhere:
             return [self.everywhere] * len(parameters)
-        if self._point is not None and len(parameters) > 1:
-            kind, place = self._point.type, self._point.index
-            return self._points([number_of(kind, each[place]) for each in parameters])
-        return list(map(self.of_one, parameters))
-
-    def _points(self, constants: Sequence[Any]) -> list[Ranges]:
-        folded = [key_constant(self._key.type, constant) for constant in constants]
-        distinct = {value: index for index, value in enumerate(dict.fromkeys(folded)) if value is not None}
-        if not distinct:
-            return [_NOTHING] * len(constants)
-        values = list(distinct)
-        positions = positions_of(self._schema, values).tolist()
-        ranges = {value: (KeyRange(at, at),) for value, at in zip(values, positions, strict=True)}
-        return [_NOTHING if value is None else ranges[value] for value in folded]
+        point, kind = self._point, self._key.type
+        if point is None or len(parameters) == 1:
+            return list(map(self.of_one, parameters))
+        keys = [each[point.index] for each in parameters]
+        if point.type is not kind:
+            keys = [key_constant(kind, number_of(point.type, key)) for key in keys]
+        ranges = dict.fromkeys(keys, _NOTHING)
+        if distinct := [key for key in ranges if key is not None]:
+            positions = positions_of(self._schema, distinct).tolist()
+            ranges.update(zip(distinct, zip(map(KeyRange, positions, positions)), strict=True))
+        return list(map(ranges.__getitem__, keys))
 
 
 def _names_column(term: Term, column: int) -> bool:

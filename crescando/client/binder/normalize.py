@@ -57,7 +57,7 @@ def call_key(where: Any, assignments: Any, options: tuple[Any, ...], found: list
 
 
 def _option_key(option: Any) -> Hashable:
-    kind = type(option)
+    kind: type = type(option)
     if kind is list or kind is tuple:
         return tuple(option if _ATOMS.issuperset(map(type, option)) else map(_option_key, option))
     if kind in _ATOMS:

@@ -304,6 +304,8 @@ class Prepared:
         runs: list[Alike] = []
         for some in stretches(len(params_list)):
             runs += self._stretch(params_list[some])
+        if len(runs) == 1:
+            return runs[0]
         if any(run.shape is not runs[0].shape for run in runs):
             return list(chain.from_iterable(runs))
         parameters = list(chain.from_iterable([run.parameters for run in runs]))
@@ -313,8 +315,7 @@ class Prepared:
     def _stretch(self, params_list: Sequence[Params]) -> list[Alike]:
         quick = self._fill_alike(params_list)
         if quick is not None:
-            plan, columns = quick
-            return [self._alike(plan, list(zip(*columns, strict=True)), columns)]
+            return [quick]
         filled = [self._fill(params) for params in params_list]
         runs = []
         for _, some in groupby(filled, lambda each: id(each[0])):
@@ -333,20 +334,24 @@ class Prepared:
                 checked_size(request, self._bytes_max)
         return alike
 
-    def _fill_alike(self, params_list: Sequence[Params]) -> tuple[Plan, list[Sequence[Any]]] | None:
+    def _fill_alike(self, params_list: Sequence[Any]) -> Alike | None:
         """Fill tuples of values of the same types, column by column; None if they are not, or do not fit."""
         if self._n_positional < 0 or set(map(type, params_list)) != {tuple}:
             return None
         try:
-            columns = list(zip(*params_list, strict=True))
+            columns: list[Sequence[Any]] = list(zip(*params_list, strict=True))
             signature = signature_of(columns)
             if signature not in self._quick:
                 self._fill(params_list[0])
             found = self._quick.get(signature) if signature is not None else None
-            return None if found is None else (found[0], found[1].fill_all(columns))
+            if found is None:
+                return None
+            columns = found[1].fill_all(columns)
         except (ValueError, Rebind, TypeMismatchError):
             # What is wrong, and with which, is said by those who look at one after the other.
             return None
+        parameters = params_list if found[1].is_as_given else zip(*columns, strict=True)
+        return self._alike(found[0], list(parameters), columns)
 
     def _fill(self, params: Params, constants: tuple[Value, ...] = ()) -> tuple[Plan, tuple[Any, ...]]:
         given: tuple[Any, ...]

@@ -19,7 +19,7 @@ from crescando.client.execution.dispatcher import Desk, Sent
 from crescando.client.execution.outcome import WriteResult, summarise
 from crescando.client.execution.unread import failure
 from crescando.client.futures.eventloop import waits_here
-from crescando.client.futures.waiting import Awaited, Steps, checked_timeout, passed, wait, wait_async
+from crescando.client.futures.waiting import Awaited, Steps, block, checked_timeout, passed, wait, wait_async
 from crescando.engine.statement.shape import Returned
 from crescando.errors import DeadlineError, MemoryFullError, OperationError, RowsRejectedError
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
@@ -63,8 +63,19 @@ class _Handle(Generic[T]):
         """
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        self._desk.backend.hurry(getattr(self, "number", 0))
+        self._desk.backend.hurry()
         return wait(self._steps(), seconds, what=self._name())
+
+    def _block_on(self, flight: Sent, timeout_s: float | None) -> float:
+        """Wait for the first attempt of an operation, and return the time left for a second one."""
+        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        if flight.done():
+            return seconds
+        end_s = time.monotonic() + seconds
+        self._desk.backend.hurry(flight.number)
+        if not block(flight, seconds) and not flight.done():
+            raise passed(self._name(), seconds)
+        return max(0.0, end_s - time.monotonic())
 
     async def wait(self, timeout_s: float | None = None) -> T:
         """Like `result`, but awaitable."""
@@ -151,13 +162,11 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return self._flight.number
 
     def result(self, timeout_s: float | None = None) -> T:
-        outcome = self._flight._value
-        if outcome is None:
-            return super().result(timeout_s)
         self._desk.check_process()
-        if timeout_s is not None:
-            checked_timeout(timeout_s, 0.0)
-        return self._finish(outcome)
+        flight = self._flight
+        if flight._value is None or timeout_s is not None:
+            timeout_s = self._block_on(flight, timeout_s)
+        return super().result(timeout_s) if flight._value is None else self._finish(flight._value)
 
     def __await__(self) -> Generator[Any, None, T]:
         # As `wait`, with as few steps as most reads need: many thousands are awaited in a second.
@@ -338,15 +347,15 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         OperationError
             If the operation failed. The error's ``applied`` attribute reports whether it took effect.
         """
-        flights = self._flights
-        outcome = flights[0].taken() if len(flights) == 1 else None
-        if outcome is None:
-            return _checked(super().result(timeout_s), check)
-        self._desk.check_process()
-        if timeout_s is not None:
-            checked_timeout(timeout_s, 0.0)
-        self._mark_read()
-        return _checked(summarise(self._schema, (outcome,), self._returning), check)
+        flight = self._flights[0]
+        if len(self._flights) == 1 and type(flight) is Sent:
+            self._desk.check_process()
+            if flight._value is None or timeout_s is not None:
+                timeout_s = self._block_on(flight, timeout_s)
+            if flight._value is not None:
+                self._mark_read()
+                return _checked(summarise(self._schema, (flight._value,), self._returning), check)
+        return _checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:
         """Like `result`, but awaitable."""

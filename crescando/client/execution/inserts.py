@@ -62,8 +62,7 @@ def submit_rows(
     if row is not None:
         key = (id(schema), kind, returned, tuple(row) if type(row) is dict else len(row))
         plan = desk.statements.get(key)
-        request = None if plan is None else plan.request(row)
-        if request is not None:
+        if plan is not None and (request := plan.request(row)) is not None:
             flight = desk.send_one(request, plan.source, request.parameters)
             return desk.hand_out(WriteHandle(desk.home, schema, request.shape.returning, (flight,)))
     intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
@@ -94,7 +93,7 @@ class _RowPlan:
         self.source, self._schema, self._shape = source, schema, shape
         self._names = [column.name for column in columns]
         self._types = tuple(column.type for column in columns)
-        self._checks = [
+        self._checks: list[tuple[int, Any, int, int]] = [
             (place, AS_GIVEN.get(kind), *INTEGER_RANGE.get(kind, (0, 0)))
             for place, kind in enumerate(self._types)
         ]

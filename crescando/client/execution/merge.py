@@ -53,7 +53,7 @@ def rows_answer(
     Parameters
     ----------
     n_outputs : int or None
-        How many of the pieces' first columns are shown; None for all.
+        How many of the pieces' first columns are shown; None for all. The others are sort keys.
     order : sequence of (int, bool)
         Sort keys, most significant first: a column of the pieces, and whether
         descending. With a limit or an offset, ties go by all columns.
@@ -64,19 +64,14 @@ def rows_answer(
     is_plain = not order and not offset and limit is None
 
     def finished(outcome: ReadOutcome) -> Answer:
-        piece: Piece | None = None
-        if isinstance(outcome, ReadAtOnce):
-            piece = outcome  # Most are, and it takes a quarter less not to ask for a tuple.
-        elif isinstance(outcome, Resent):
+        if is_plain and type(outcome) is ReadAtOnce:
+            return Answer(outcome.position, outcome.position, outcome)
+        if isinstance(outcome, Resent):
             return outcome.answer()
-        elif len(outcome.pieces) == 1:
-            piece = outcome.pieces[0]
-        if piece is not None and is_plain and n_outputs in (None, len(piece.block.names)):
-            return Answer(outcome.position, outcome.position, piece)
         pieces = _pieces(outcome)
         names = pieces[0].names
         # Small results are united only if their columns are requested. Large ones release their pages.
-        if is_plain and n_outputs in (None, len(names)) and (n := sum(map(len, pieces))) <= ROWS_TOGETHER:
+        if is_plain and (n := sum(map(len, pieces))) <= ROWS_TOGETHER:
             return Answer(outcome.position, outcome.latest, Piece((), _Joined(pieces), 0, n))
         columns = _united(pieces)
         keys = [(columns[place], is_descending) for place, is_descending in order]
@@ -105,7 +100,7 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
         if isinstance(outcome, Resent):
             return outcome.answer()
         pages = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
-        n_groups, keys, states = merge_groups(pages)
+        n_groups, keys, states = pages[0] if len(pages) == 1 else merge_groups(pages)
         columns = [*keys, *(finish(each, n_groups) for each in states)]
         return Answer.of(outcome.position, tuple(names), clauses.apply(names, columns), outcome.latest)
 

@@ -98,7 +98,8 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                     wakers.append(first)
                 else:
                     others.append(pending)
-        Waker.call_all(wakers)
+        if wakers:
+            Waker.call_all(wakers)
         for pending in others:
             pending.tell()
 

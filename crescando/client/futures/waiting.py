@@ -69,14 +69,14 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str) -> T:
                 continue
             now = time.monotonic()
             end = now + timeout_s if end is None else end
-            if not _block(promise, max(0.0, end - now)) and not promise.done():
+            if not block(promise, max(0.0, end - now)) and not promise.done():
                 raise passed(what, timeout_s)
     except StopIteration as stop:
         result: T = stop.value
         return result
 
 
-def _block(promise: Waitable, timeout_s: float) -> bool:
+def block(promise: Waitable, timeout_s: float) -> bool:
     """Block until a promise is done; False if the time is over first."""
     gate = Lock()
     gate.acquire()

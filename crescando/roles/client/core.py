@@ -462,6 +462,22 @@ class Client:
         self._complete(operation, Completion(operation.token, error=error))
 
     def _on_stable(self, event: StableEvent, now_s: float) -> None:
+        if event.exceptions or self._configurations:
+            self._on_verdicts(event)
+        told, records = self._operations.on_stable(event.upto, now_s)
+        if told:
+            self._inquiries.expect(now_s)
+        self._take(told)
+        for operation in records:
+            if not operation.is_stable:
+                operation.is_stable, operation.stable_s = True, now_s
+                self._inquiries.expect(now_s)
+                self._completions.append(Completion(operation.token, is_stable=True))
+                if not operation.missing:
+                    self._finish_if_done(operation)
+
+    def _on_verdicts(self, event: StableEvent) -> None:
+        """Settle configuration messages, and the operations that will never be stable."""
         excepted = {exception.number: exception for exception in event.exceptions}
         self._completions += self._configurations.settle(event.upto, excepted)
         lost: list[InFlight] = []
@@ -478,17 +494,6 @@ class Client:
         # Each goes before what waits, so the last one first.
         for operation in reversed(lost):
             self._resubmit(operation)
-        told, records = self._operations.on_stable(event.upto, now_s)
-        if told:
-            self._inquiries.expect(now_s)
-        self._take(told)
-        for operation in records:
-            if not operation.is_stable:
-                operation.is_stable, operation.stable_s = True, now_s
-                self._inquiries.expect(now_s)
-                self._completions.append(Completion(operation.token, is_stable=True))
-                if not operation.missing:
-                    self._finish_if_done(operation)
 
     def _on_expelled(self, event: ExpelledEvent, now_s: float) -> None:
         self._closed = f"this client was expelled from the cluster at position {event.position}"

@@ -8,7 +8,13 @@ from collections import deque
 import msgspec
 import pytest
 
-from crescando.engine.statement.shape import decode_call, decode_shapes, encode_alike, encode_calls
+from crescando.engine.statement.shape import (
+    decode_call,
+    decode_shapes,
+    encode_alike,
+    encode_call,
+    encode_parameters,
+)
 from crescando.errors import ClosedError
 from crescando.protocol.requests import Alike, Isolation, LoadEnd, Request
 from crescando.roles.client.queue import Requests
@@ -80,7 +86,7 @@ def test_payloads_end_to_end_are_those_made_one_by_one(seed: int) -> None:
 
     payload, lengths = encode_alike(seed, some.parameters)
 
-    payloads = encode_calls([seed] * len(some), some.parameters)
+    payloads = [encode_call(seed, encode_parameters(some.shape, each)) for each in some.parameters]
     assert payload == b"".join(payloads)
     assert lengths == list(map(len, payloads))
 

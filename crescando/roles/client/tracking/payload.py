@@ -196,7 +196,8 @@ class Packing:
         """Return the messages, numbered from `first`; `offsets` spreads reads over the replicas."""
         replica_offset = offsets.take(len(self._kinds))
         if self._growing:
-            replica_offset[self._growing] |= np.uint32(GROWS)
+            is_all = len(self._growing) == len(self._kinds)
+            replica_offset[slice(None) if is_all else self._growing] |= np.uint32(GROWS)
         range_offsets, low, high = _range_columns(self._ranges)
         return Submission(
             sender=sender,
