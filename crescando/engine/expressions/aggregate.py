@@ -112,7 +112,10 @@ class States(msgspec.Struct, frozen=True, array_like=True):
 
 def column_bytes(column: Column | None) -> int:
     """Give what a column takes in memory, about."""
-    return 0 if column is None else column.values.nbytes + column.texts.n_bytes
+    if column is None:
+        return 0
+    strings: Any = column.dictionary  # Always `Texts`; its properties are too slow for every result column.
+    return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
 
 
 class Accumulator:
@@ -287,7 +290,7 @@ class Accumulator:
             if len(groups) == 0:
                 return
         if n_groups * FLOAT_LIMBS <= 8 * len(numbers):
-            sums = kernels.selected(float_totals)(np.require(groups, np.int64, "CW"), numbers, n_groups)
+            sums = kernels.selected(float_totals)(np.require(groups, np.int64, ("C", "W")), numbers, n_groups)
             self.add_float_totals(sums, first)
             return
         limbs, digits = float_digits(numbers)

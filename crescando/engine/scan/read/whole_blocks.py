@@ -264,7 +264,7 @@ class _Cells:
         elif function in ("min", "max") and encoded.is_narrow:
             low, high = (each[slots] for each in self._reduce(column, reducing.extremes))
             groups = (low <= high).nonzero()[0]
-            best = (low if function == "min" else high)[groups]
+            best: NDArray[Any] = (low if function == "min" else high)[groups]
             best = best if encoded.pool is None else encoded.pool.order()[best]
             found.add(groups, n_groups, encoded.decode(best))
         elif (
