@@ -327,7 +327,7 @@ class Row(Sequence[Column]):
         return self._columns[index]
 
     def __iter__(self) -> Iterator[Column]:
-        return iter(self[:])
+        yield from self[:]
 
     def __repr__(self) -> str:
         return f"Row({self.types!r}, {self.values!r})"
@@ -482,14 +482,14 @@ def decode_row(data: bytes) -> Row | None:
         for kind, array, valid, strings in _ROW_DECODER.decode(data):
             expected, cell = _CELLS[kind]
             head, value = cell.unpack(array.data)
-            if head != expected or array.code != 1 or (value is True and array.data[-1] != 1):
+            if head != expected or array.code != 1 or (value is True and bytes(array.data)[-1] != 1):
                 return None
             if valid is None and kind in _TEXTUAL:
-                body = strings.data[_ONE_STRING.size :]
+                body = bytes(strings.data)[_ONE_STRING.size :]
                 header = _ONE_STRING.unpack_from(strings.data)
                 if value or strings.code != 2 or header != (_TEXTUAL[kind], 4, 1, 0, len(body)):
                     return None
-                value = bytes(body) if _TEXTUAL[kind] else str(body, "utf-8")
+                value = body if _TEXTUAL[kind] else body.decode()
             elif strings != _NO_STRINGS or (valid is not None and (value or valid != _NULL)):
                 return None
             types.append(kind)

@@ -153,11 +153,11 @@ class Execution:
                 if self.journal is not None:
                     self.journal.record(step, executed)
                 areas.note(step, written_bytes)
-        told = self.questions and tuple((x, engine.explain(x.shape, x.parameters)) for x in self.questions)
+        told = tuple([(each, engine.explain(each.shape, each.parameters)) for each in self.questions])
         took_s = 0.0 if clock is None else clock() - begin_s
         worked_s = 0.0 if processor is None else processor() - busy_from_s
         logged = None if self.journal is None else self.journal.commit(took_s)
-        weighed = self.weighings and tuple((each.asker, each.answer(engine)) for each in self.weighings)
+        weighed = tuple([(each.asker, each.answer(engine)) for each in self.weighings])
         moved = self.copies.run(engine, clock, took_s if has_operations else None, weighs=self.weighs)
         beside_s = COPY_SHARE * took_s if has_operations else None
         pinned = self.pins.run(clock, beside_s)
