@@ -276,7 +276,7 @@ def test_a_backend_that_cannot_refresh_is_told_to_the_waiter(
 
 def interrupt_when_it_waits(thread: int) -> None:
     """Send a real interrupt to a thread that blocks for an answer: only that wakes a wait for a lock."""
-    while sys._current_frames()[thread].f_code.co_name != "_block":
+    while sys._current_frames()[thread].f_code.co_name != "block":
         time.sleep(0.01)
     time.sleep(0.05)
     signal.pthread_kill(thread, signal.SIGINT)
