@@ -25,7 +25,7 @@ Columns = Sequence[Encoded | None]
 _CROSS_ROWS_MAX = 2_048
 """Up to this many rows, broadcasting over all operations is faster than a loop over them."""
 
-_DENSE = 64
+_DENSE = 256
 """While more than one row in this many survives, comparing a whole column is faster than gathering."""
 
 
@@ -43,10 +43,15 @@ def sweep(
         held.append(pairs)
         n_held += len(pairs[0])
         if n_held >= n_pairs:
-            yield verify(columns, starts, table, *map(np.concatenate, zip(*held, strict=True)))
+            yield _joined(held)
             held, n_held = [], 0
     if n_held:
-        yield verify(columns, starts, table, *map(np.concatenate, zip(*held, strict=True)))
+        yield _joined(held)
+
+
+def _joined(chunks: list[tuple[I64, I64]]) -> tuple[I64, I64]:
+    rows, operations = zip(*chunks, strict=True)
+    return chunks[0] if len(chunks) == 1 else (np.concatenate(rows), np.concatenate(operations))
 
 
 def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64) -> tuple[I64, I64]:
@@ -70,38 +75,49 @@ def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64
 def _cross(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
 ) -> Iterator[tuple[I64, I64]]:
-    """Yield candidates by testing the first comparisons of many operations at once."""
+    """Test the first comparisons of many operations at once, then verify the candidates."""
     step = max(n_pairs // max(n_rows, 1), 1)
-    for index, column in enumerate(columns):
-        led = operations[table[starts[operations], 0] == index]
-        for start in range(0, len(led), step):
+    for start in range(0, len(operations), step):
+        some = operations[start : start + step]
+        leading, hits = table[starts[some]], np.empty((len(some), n_rows), np.bool_)
+        for index in np.bincount(leading[:, 0]).nonzero()[0].tolist():
+            column, led = columns[index], leading[:, 0] == index
             assert column is not None
-            some = led[start : start + step]
-            bounds = table[starts[some]]
-            owners, rows = _within(column, np.arange(n_rows), bounds[:, 1:2], bounds[:, 2:]).nonzero()
-            yield rows, some[owners]
+            hits[led] = _within(column, np.arange(n_rows), leading[led, 1:2], leading[led, 2:])
+        owners, rows = hits.nonzero()
+        if len(rows):
+            yield verify(columns, starts, table, rows, some[owners])
 
 
 def _one_by_one(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
 ) -> Iterator[tuple[I64, I64]]:
-    """Yield candidates by comparing whole columns, without decoding them, until few rows survive."""
+    """Compare whole columns, without decoding them, until few rows survive; then gather."""
     loaded: dict[int, NDArray[Any]] = {}
     for operation in operations.tolist():
         mask: Any = None
+        rows, nullable = None, []
         for index, low, high in table[starts[operation] : starts[operation + 1]].tolist():
             column = columns[index]
             if column is None:
                 continue
-            numbers, base, scale, _, first = column
-            if index not in loaded:
+            numbers, base, scale, valid, first = column
+            if rows is None and mask is not None and np.count_nonzero(mask) * _DENSE < n_rows:
+                rows = mask.nonzero()[0]
+            if rows is None and index not in loaded:
                 loaded[index] = _integers(numbers[first : first + n_rows])
-            numbers, low, high = loaded[index], -((base - low) // scale), (high - base) // scale
+            numbers = loaded[index] if rows is None else _integers(numbers[first:][rows])
+            low, high = -((base - low) // scale), (high - base) // scale
             hit = numbers == low if low == high else (numbers >= low) & (numbers <= high)
-            mask = hit if mask is None else mask & hit
-            if np.count_nonzero(mask) * _DENSE < n_rows:
-                break
-        rows = mask.nonzero()[0]
+            if rows is None:
+                mask = hit if mask is None else mask & hit
+            else:
+                rows = rows[hit]
+            if valid is not None:
+                nullable.append((valid, first))
+        rows = mask.nonzero()[0] if rows is None else rows
+        for valid, first in nullable:
+            rows = rows[take_bits(valid, rows + first)]
         for start in range(0, len(rows), n_pairs):
             some = rows[start : start + n_pairs]
             yield some, np.full(len(some), operation)

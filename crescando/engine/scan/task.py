@@ -101,7 +101,8 @@ class Part:
         if matcher.whole and not (coverage is not None and coverage.is_cut[arc]):
             is_whole = matcher.mask(matcher.whole)
             whole, wanted = both_valid(wanted, is_whole), both_valid(wanted, ~is_whole)
-        writes, reads = self._match(block, wanted, live)
+        is_idle = wanted is not None and not np.count_nonzero(wanted)
+        writes, reads = ((), ()) if is_idle else self._match(block, wanted, live)
         dirty = self._find_dirty(block, writes)
         self._read(block, reads, dirty)
         if whole is None:

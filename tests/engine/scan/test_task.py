@@ -167,16 +167,16 @@ def test_an_error_in_one_part_is_raised_and_nothing_has_changed(
 ) -> None:
     made = bench(teams[3])
     before = made.engine.digest(1, FULL_RING)
-    column = Block.column
+    live = Block.live
 
-    def broken(self: Block, column_id: int) -> Any:
+    def broken(self: Block) -> Any:
         if self.segment.arc == 1 and self.start > 100:
             raise MemoryError("no memory for this block")
-        return column(self, column_id)
+        return live(self)
 
     update = made.update_shape(apply("=", made.col("s"), par(1, STRING)), v=par(0, INT64))
     with monkeypatch.context() as patch:
-        patch.setattr(Block, "column", broken)
+        patch.setattr(Block, "live", broken)
         with pytest.raises(MemoryError, match="this block"):
             made.engine.execute([made.operation(update, 1, "text 1")])
 
@@ -194,10 +194,11 @@ def test_little_work_is_not_handed_over(monkeypatch: pytest.MonkeyPatch) -> None
             return super().run(tasks)
 
     made = bench(Watched(4))
-    assert set(handed) == {1}
+    read = made.read_shape(None, "k")
+    made.run(made.operation(read))
+    assert not handed
     monkeypatch.setattr(cycle, "PART_LOOKS_MIN", 200)
-    read = made.read_shape(apply("=", made.col("v"), par(0, INT64)), "k")
-    made.run(made.operation(read, 1))
+    made.run(made.operation(read))
     assert handed[-1] == 2
 
 

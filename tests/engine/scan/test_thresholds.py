@@ -17,7 +17,7 @@ import pytest
 
 from crescando.engine import parallel
 from crescando.engine.columns import dictionary
-from crescando.engine.expressions import aggregate, grouping
+from crescando.engine.expressions import aggregate, grouping, predicates
 from crescando.engine.expressions import evaluate as terms
 from crescando.engine.expressions import fused as evaluator
 from crescando.engine.kernels import comparing
@@ -28,7 +28,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import batch, comparisons, computed, index, join, sampling
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.read import paging as cutting
-from crescando.engine.scan.read import rowset
+from crescando.engine.scan.read import rowset, whole_blocks
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding
@@ -82,6 +82,8 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[int, ...]], ...] = (
     (comparing, "_CROSS_ROWS_MAX", (0, 2048)),
     (batch, "LARGE_GROUP", (1, 3, 512)),
     (batch, "COMPOSITE_GROUP", (1, 128)),
+    (whole_blocks, "ROWS_MIN", (1, 1 << 15)),
+    (predicates, "ROWS_MIN", (1, 1 << 15)),
 )
 
 

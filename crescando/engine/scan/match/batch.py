@@ -10,11 +10,13 @@ from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
 
+from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Source
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, Comparisons
 from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.keys import Located, locate_group
 from crescando.engine.scan.match.matcher import (
     POINT_BLOCK_ROWS,
     WIDE_BLOCK_ROWS,
@@ -24,7 +26,6 @@ from crescando.engine.scan.match.matcher import (
 )
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.match.sharing import Sharing
-from crescando.engine.scan.write.keys import Located, locate_group
 from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
@@ -33,7 +34,7 @@ LARGE_GROUP = 512
 """From this many operations, a shape's own index is cheaper than entries in the comparison table."""
 
 COMPOSITE_GROUP = 128
-"""The same, for a shape whose columns are selective only in combination."""
+"""The same, for a shape whose columns are selective only in combination; half as many with NumPy."""
 
 
 class BatchMatcher:
@@ -63,7 +64,8 @@ class BatchMatcher:
         self.whole: list[int] = []
         is_read_only = all(group.plan.is_read for group in groups)
         for index, group in enumerate(groups):
-            self._group_of[group.order], self._local_of[group.order] = index, group.every
+            order = group.order
+            self._group_of[order], self._local_of[order] = index, group.every
             if not group.plan.gives_rows:
                 self._route(index, group, is_read_only)
         writes = [i for i, group in enumerate(groups) if not (group.plan.is_read or group.plan.gives_rows)]
@@ -95,7 +97,7 @@ class BatchMatcher:
     def _is_large(self, group: Group) -> bool:
         n, plan = group.constants.n, group.plan
         return n >= LARGE_GROUP or (
-            n >= COMPOSITE_GROUP
+            n >= COMPOSITE_GROUP // (2 if kernels.active().name == "numpy" else 1)
             and bool(plan.composites)
             and all(self._sample.share(each) > INDEX_SHARE_MAX for each in plan.comparisons if each.is_point)
         )

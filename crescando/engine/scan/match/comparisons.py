@@ -25,8 +25,8 @@ from crescando.engine.plan import Access
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PIECE_PAIRS, Pairs
 from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
+from crescando.engine.scan.match.keys import compare_physically
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.write.keys import compare_physically
 from crescando.engine.statement.shape import Parameter
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
@@ -82,7 +82,8 @@ class Comparisons:
         self._operations = counts.nonzero()[0]
         first = self._starts[self._operations]
         self._leading = entries[0][first]
-        self._is_selective = entries[3][first] <= sample.n_rows * INDEX_SHARE_MAX
+        self._shares = entries[3][first] / max(sample.n_rows, 1)
+        self._is_selective = self._shares <= INDEX_SHARE_MAX
         self._indexes: dict[int, ColumnIndex] = {}
 
     @property
@@ -95,14 +96,14 @@ class Comparisons:
         return sum(len(pools.get(access.column, ())) for access in self._accesses)
 
     def cost(self, wanted: Mask | None) -> float:
-        """Estimate the cost per row, in index probes."""
+        """Estimate the cost per row, in index probes; a candidate counts as one."""
         chosen = slice(None) if wanted is None else wanted[self._operations]
         leading = self._leading[chosen]
         n_sweeps = len(leading)
         if n_sweeps > SWEEPS_PER_PROBE:
             counts = np.bincount(leading[self._is_selective[chosen]])
             n_sweeps -= int(np.maximum(counts - SWEEPS_PER_PROBE, 0).sum())
-        return n_sweeps / SWEEPS_PER_PROBE
+        return n_sweeps / SWEEPS_PER_PROBE + float(self._shares[chosen].sum())
 
     def match(self, source: Source, wanted: Mask | None) -> Iterator[Pairs]:
         """Yield the pairs of rows, including tombstones, and wanted operations whose comparisons hold."""

@@ -244,9 +244,9 @@ def test_a_plain_column_is_preferred_where_it_leaves_few_rows(
     where = apply("and", apply(">", term, par(0, FLOAT64)), apply("=", bench.col("k"), par(1, INT64)))
     shape = bench.read_shape(where, "k")
     chosen: list[type] = []
-    make = match.Matcher._make
+    choose = match.Matcher._choose
     monkeypatch.setattr(
-        match.Matcher, "_make", lambda self, path, ops: chosen.append(type(path)) or make(self, path, ops)
+        match.Matcher, "_choose", lambda self: chosen.append(type(choose(self))) or choose(self)
     )
 
     told(bench, [bench.operation(shape, -1e9, n, 1.0) for n in range(200)])
