@@ -181,11 +181,10 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
     def reports(self) -> Iterator[Report]:
         """Give what each write or transaction did."""
         told, numbers, positions = self._counts(), self.number.tolist(), self.position.tolist()
-        begins = self.begins
-        if begins.all():
+        if len(set(numbers)) == len(numbers):
             yield from map(Report, numbers, positions, told)
             return
-        starts = begins.nonzero()[0].tolist()
+        starts = self.begins.nonzero()[0].tolist()
         for start, stop in zip(starts, [*starts[1:], len(numbers)], strict=True):
             counts = tuple(count for some in told[start:stop] for count in some)
             yield Report(numbers[start], positions[start], counts)
@@ -201,7 +200,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
             return told
 
         n_arcs = len(self.arcs)
-        rows = zip(*(self.affected[arc::n_arcs].tolist() for arc in range(n_arcs)), strict=True)
+        rows = zip(*[iter(self.affected.tolist())] * n_arcs, strict=True)
         told = [known.get(row) or plain(row) for row in rows]
         if not n_arcs:
             told = [()] * len(self)

@@ -1,5 +1,5 @@
 """Segments and tables in memory.
 
 Entry point: `table.Table`.
-Reading order: segment, segment_set, table, export.
+Reading order: segment, locator, segment_set, table, export.
 """

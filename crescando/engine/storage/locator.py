@@ -126,15 +126,18 @@ class Locator:
         found = [self._in_buckets(hashes)] if self._n_built else []
         if len(self._tail) or not found:
             found.append(self._in_tail(segment, hashes & 0xFFFF))
-        rows, keys = (np.concatenate(each) for each in zip(*found, strict=True))
+        rows, keys = found[0] if len(found) == 1 else map(np.concatenate, zip(*found, strict=True))
         for column, word in zip(self.key_ids, words, strict=True):
             if not len(rows):
                 return rows, keys
             same = (order_keys(segment.data[column][rows]) == word[keys]).nonzero()[0]
             rows, keys = rows[same], keys[same]
         pairs = rows << 32 | keys
-        # Two entries of a bucket can have the same fingerprint and run.
-        pairs = np.unique(pairs if segment.alive is None else pairs[segment.alive[rows]])
+        if segment.alive is not None:
+            pairs = pairs[segment.alive[rows]]
+        pairs.sort()
+        if np.count_nonzero(pairs[1:] == pairs[:-1]):
+            pairs = np.unique(pairs)  # Two entries of a bucket can have the same fingerprint and run.
         return pairs >> 32, pairs & 0xFFFF_FFFF
 
     def _in_buckets(self, hashes: I64) -> tuple[I64, I64]:

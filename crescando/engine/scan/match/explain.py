@@ -14,9 +14,9 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.plan import Access, Computed, Plan, n_nodes
+from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.write.keys import split_key
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Shape, Term
 from crescando.engine.storage.table import Table
 

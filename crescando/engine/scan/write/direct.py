@@ -19,8 +19,8 @@ from crescando.engine.expressions.evaluate import conjunction, evaluate, matches
 from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.plan import Plan, make_plan
+from crescando.engine.scan.match.keys import compare_physically, split_key
 from crescando.engine.scan.read import paging
-from crescando.engine.scan.write.keys import compare_physically, split_key
 from crescando.engine.scan.write.writer import fit
 from crescando.engine.statement.arcs import WHOLE, cover_arc
 from crescando.engine.statement.operations import Plain
@@ -246,7 +246,8 @@ def _containing(ranges: Sequence[tuple[int, int]], position: int) -> int:
 
 def _find(table: Table, arc: int, key: list[int]) -> _Place | None:
     hashed = hash_key(key)
-    for segment in table.segments[arc] if arc >= 0 else ():
+    # Later segments are larger, so the key is more likely to be there.
+    for segment in reversed(table.segments[arc]) if arc >= 0 else ():
         row = segment.locator(table.key_ids).find_one(segment, key, hashed)
         if row >= 0:
             return segment, row

@@ -33,7 +33,7 @@ from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.kernels.texts import mix
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PointIndex
-from crescando.engine.scan.write.keys import Located, is_worth_locating, locate
+from crescando.engine.scan.match.keys import Located, is_worth_locating, locate
 from crescando.engine.statement.arcs import arc_of
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.partition import carries_positions, ring_positions, row_positions

@@ -6,7 +6,8 @@ from collections import Counter
 
 import pytest
 
-from crescando.engine.scan.write import direct, keys
+from crescando.engine.scan.match import keys
+from crescando.engine.scan.write import direct
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Row, Shape
 from crescando.engine.storage import locator
 from crescando.engine.storage import table as tables

@@ -84,7 +84,7 @@ def locate(table: Table, words: Sequence[I64]) -> dict[Segment, tuple[I64, I64]]
         return {each: each.locator(key_ids).find(each, words, hashes) for each in table.all_segments()}
     keys = zip(*(word.tolist() for word in words), strict=True)
     missing = {index: (key, hash_key(key)) for index, key in enumerate(keys)}
-    for segment in table.all_segments():
+    for segment in reversed(list(table.all_segments())):
         find = segment.locator(key_ids).find_one
         found = sorted([(row, index) for index, key in missing.items() if (row := find(segment, *key)) >= 0])
         if found:
