@@ -40,7 +40,10 @@ def cgroup_limits(root: Path = _ROOT) -> Iterator[int]:
 def unused_rlimits() -> Iterator[int]:
     """Yield the bytes that remain under ``ulimit -v`` and ``ulimit -d``, where these are set."""
     if sys.platform != "win32":
-        import resource
+        try:
+            import resource
+        except ImportError:
+            return
 
         for kind, field in ((resource.RLIMIT_AS, "VmSize"), (resource.RLIMIT_DATA, "VmData")):
             limit, _ = resource.getrlimit(kind)
