@@ -353,8 +353,9 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
             if flight._value is None or timeout_s is not None:
                 timeout_s = self._block_on(flight, timeout_s)
             if flight._value is not None:
-                self._mark_read()
-                return _checked(summarise(self._schema, (flight._value,), self._returning), check)
+                self._desk.unread.held.pop(id(self), None)
+                result = summarise(self._schema, (flight._value,), self._returning)
+                return _checked(result, check) if result.rejected else result
         return _checked(super().result(timeout_s), check)
 
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> WriteResult:

@@ -190,6 +190,8 @@ class Client:
 
     def take_told(self) -> list[Told]:
         """Give what happened since the last call."""
+        if not self._completions:
+            return []
         self._beside.finish(self._completions)
         told = self._completions.copy()
         self._completions.clear()

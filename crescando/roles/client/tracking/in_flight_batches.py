@@ -18,7 +18,7 @@ from crescando.protocol.requests import Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight import InFlight, coverage
 from crescando.roles.client.tracking.reassembly import Answer, contents_of
 from crescando.roles.client.tracking.records import Executed, Stable, Waiting
-from crescando.types import FULL_RING, Position, Scope
+from crescando.types import FULL_RING, Scope
 
 CLOSED, READ, WRITE, COUNTED, ALONE = range(5)
 """An operation has its outcome or is forgotten; is a read, or a write, of which nothing is known;
@@ -356,9 +356,9 @@ class Runs:
                 if left or not fresh or states[place] != WRITE:
                     others.append(report)
                     continue
-                if len(fresh) < len(arcs):
+                if fresh is not arcs and len(fresh) < len(arcs):
                     counts = tuple([count for count in counts if count.key_range in fresh])
-                outcome = WriteOutcome(Position(report.position), counts)
+                outcome = WriteOutcome(report.position, counts)  # type: ignore[arg-type]
                 if report.number > run.is_stable_upto:
                     states[place], run.outcomes[place] = COUNTED, outcome
                 else:

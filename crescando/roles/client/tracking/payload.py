@@ -195,9 +195,10 @@ class Packing:
     def submission(self, sender: ProcessId, first: int, acknowledged: int, offsets: Spread) -> Submission:
         """Return the messages, numbered from `first`; `offsets` spreads reads over the replicas."""
         replica_offset = offsets.take(len(self._kinds))
-        if self._growing:
-            is_all = len(self._growing) == len(self._kinds)
-            replica_offset[slice(None) if is_all else self._growing] |= np.uint32(GROWS)
+        if len(self._growing) == 1:
+            replica_offset[self._growing[0]] = replica_offset.item(self._growing[0]) | GROWS
+        elif self._growing:
+            replica_offset[self._growing] |= np.uint32(GROWS)
         range_offsets, low, high = _range_columns(self._ranges)
         return Submission(
             sender=sender,
@@ -245,7 +246,7 @@ _STATES = bytes(READ if kind == _READ_MESSAGE else WRITE for kind in range(256))
 def _range_columns(ranges: list[Scope]) -> tuple[I64, U64, U64]:
     """Return the offsets, lower ends and upper ends of the messages' key ranges."""
     n = len(ranges)
-    if len(ranges[0]) == 1 and ranges.count(ranges[0]) == n:
+    if n > 8 and len(ranges[0]) == 1 and ranges.count(ranges[0]) == n:
         ends = np.array(ranges[0][0][:], np.uint64).repeat(n)
         return np.arange(n + 1, dtype=np.int64), ends[:n], ends[n:]
     flat = list(chain.from_iterable(ranges))
