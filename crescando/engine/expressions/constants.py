@@ -118,8 +118,8 @@ class Constants:
                 _check_column(piece.parameters[index], kind)
                 continue
             for row in piece:
-                item: Any = row[index]
-                if item is not None and (type(item) is not accepted or (bound and abs(item) >= bound)):
+                item = row[index]
+                if item is not None and (type(item) is not accepted or (bound and abs(row[index]) >= bound)):
                     return False
         return True
 

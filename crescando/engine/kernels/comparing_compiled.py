@@ -160,7 +160,8 @@ def _narrow(
         todo = left
         while todo:
             j = _lowest(todo)
-            words[j] &= test(address + min(64 * np.int64(j), last) * width, low, span)
+            offset: Any = 64 * np.int64(j)
+            words[j] &= test(address + min(offset, last) * width, low, span)
             kept |= np.uint64(words[j] != 0) << j
             todo &= todo - _ONE
     return kept
@@ -219,7 +220,8 @@ def _sweep(
             begin = n_pairs
             while left:
                 j = _lowest(left)
-                row, word = start + min(64 * np.int64(j), last), words[j]
+                offset: Any = 64 * np.int64(j)
+                row, word = start + min(offset, last), words[j]
                 left &= left - _ONE
                 while word:
                     pairs[0, n_pairs] = row + np.int64(_lowest(word))

@@ -27,6 +27,9 @@ from crescando.engine.scan.write.write_set import Origins
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
+_JOINED_PAIRS_MAX = 4_096
+"""Copying up to this many pairs into one chunk costs less than the calls for several chunks."""
+
 
 class Search(NamedTuple):
     """What all parts of a pass look for; `slots` are the keys of the rows that the batch inserts."""
@@ -133,13 +136,16 @@ class Part:
                 return matcher.scan(block, is_write, live), matcher.scan(
                     block, both_valid(wanted, ~is_write), live
                 )
-        if not held:
-            return (), ()
-        found = Matched.join(held)
-        written = is_write[found.operations]
-        if not np.count_nonzero(written):
-            return (), (found,)
-        return (found.pick(written),), (found.pick(~written),)
+        writes, reads = list[Matched](), list[Matched]()
+        for found in [Matched.join(held)] if 0 < n_pairs <= _JOINED_PAIRS_MAX else held:
+            written = is_write[found.operations]
+            n_written = np.count_nonzero(written)
+            if 0 < n_written < len(written):
+                writes.append(found.pick(written))
+                reads.append(found.pick(~written))
+            else:
+                (writes if n_written else reads).append(found)
+        return writes, reads
 
     def _find_dirty(self, block: Block, writes: Iterable[Matched]) -> Mask | None:
         """Mark the rows that a write matches at their stored values, or whose key is named."""

@@ -15,7 +15,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Source
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, Comparisons
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import Group, number_places
 from crescando.engine.scan.match.keys import Located, locate_group
 from crescando.engine.scan.match.matcher import (
     POINT_BLOCK_ROWS,
@@ -56,16 +56,13 @@ class BatchMatcher:
         self._n_operations = n_operations
         self._evaluator = evaluator
         self._sample = sample
-        self._group_of: I64 = np.zeros(n_operations, np.int64)
-        self._local_of: I64 = np.zeros(n_operations, np.int64)
+        self._group_of, self._local_of = number_places(groups, n_operations)
         self._located: dict[int, Located] = {}
         self._matchers: dict[int, Matcher] = {}
         self._tabled: list[Group] = []
         self.whole: list[int] = []
         is_read_only = all(group.plan.is_read for group in groups)
         for index, group in enumerate(groups):
-            order = group.order
-            self._group_of[order], self._local_of[order] = index, group.every
             if not group.plan.gives_rows:
                 self._route(index, group, is_read_only)
         writes = [i for i, group in enumerate(groups) if not (group.plan.is_read or group.plan.gives_rows)]

@@ -120,6 +120,18 @@ class Group:
         return self.members.order
 
 
+def number_places(groups: Sequence[Group], n_operations: int) -> tuple[I64, I64]:
+    """Return the group and the local number of each place in the batch; zeros for places in no group."""
+    group_of = np.zeros(n_operations, np.int64)
+    if groups and len(groups[0].every) == n_operations:
+        return group_of, groups[0].every
+    local_of = np.zeros(n_operations, np.int64)
+    for index, group in enumerate(groups):
+        order = group.order
+        group_of[order], local_of[order] = index, group.every
+    return group_of, local_of
+
+
 def cover(groups: Sequence[Group], n_operations: int, arcs: tuple[KeyRange, ...]) -> Coverage | None:
     """Return which arcs each operation sees, or None if all see every row, as writes do."""
     reads = [group.members for group in groups if group.plan.is_read]

@@ -85,6 +85,9 @@ class Matched:
         """Yield the pairs by the owner of their operation, which is renumbered by `local_of`."""
         if len(self.rows) == 0:
             return
+        if n_owners == 1 and local_of[-1] == len(local_of) - 1:
+            yield 0, self  # The owner has the whole batch.
+            return
         local = Matched(self.rows, local_of[self.operations], self.errors)
         if n_owners == 1:
             yield 0, local

@@ -25,7 +25,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
 from crescando.engine.expressions.values import Errors, Value, empty, first_cause, to_column
 from crescando.engine.parallel import IN_TURN, Workers, worth
-from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.match.group import Group, number_places
 from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matched
 from crescando.engine.scan.match.row_errors import Failures
 from crescando.engine.scan.read import whole_blocks
@@ -382,10 +382,7 @@ class Families:
             if group.plan.is_read:
                 alike.setdefault(group.plan.output or index, []).append(group)
         self._united = list(map(_unite, alike.values()))
-        self.family_of: I64 = np.zeros(n_operations, np.int64)
-        self.number_of: I64 = np.zeros(n_operations, np.int64)
-        for family, group in enumerate(self._united):
-            self.family_of[group.order], self.number_of[group.order] = family, group.every
+        self.family_of, self.number_of = number_places(self._united, n_operations)
 
     def __len__(self) -> int:
         return len(self._united)
