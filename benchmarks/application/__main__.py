@@ -8,6 +8,7 @@ import os
 import statistics
 import subprocess
 import sys
+import time
 from pathlib import Path
 from typing import Any
 
@@ -121,7 +122,10 @@ def main() -> None:
     size = ["--rows", "20000", "--share", "0.1"] if quick else []
 
     def measure(system: str, *arguments: str, **options: Any) -> Any:
-        return python("benchmarks.application.systems", system, *arguments, *size, **options)
+        began = time.monotonic()
+        result = python("benchmarks.application.systems", system, *arguments, *size, **options)
+        print(f"measured {system} in {time.monotonic() - began:.0f} s", *options.values(), flush=True)
+        return result
 
     results = {system: measure(system, *WORKLOADS) for system in ("embedded", "duckdb")}
     large = measure("embedded", *SCALED, "--copies", "10")

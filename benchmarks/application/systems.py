@@ -38,12 +38,13 @@ supers.count = 1
 def run_store(table: crescando.Table, calls: list[Call], in_flight: int) -> Outcomes:
     """Execute calls through the table API, with strings and parameters."""
     waiting, outcomes, columns = deque[Any](), [], OUTPUT.split(", ")
+    names = table.schema.column_names
     verbs: dict[str, Callable[[Statement, Any], Any]] = {
         "select": lambda s, p: table.select_nowait(columns, s.where, p),
         "count": lambda s, p: table.count_nowait(s.where, p),
         "update": lambda s, p: table.update(s.where, s.change, p),
         "delete": lambda s, p: table.delete(s.where, p),
-        "insert": lambda s, p: table.insert([p]),
+        "insert": lambda s, p: table.insert([dict(zip(names, p, strict=True))]),
         "group": lambda s, p: table.aggregate_nowait(
             group_by="carrier", n=agg.count(), d=agg.sum("dep_delay")
         ),

@@ -82,7 +82,7 @@ MIX = {
     INSERT: 5,
     equal("delete", "id"): 2,
 }
-FOUR_INDEXES = ("tailnum", "carrier, flight", "origin, dest", "month, day")
+FOUR_INDEXES = ("tailnum, month", "carrier, flight", "dest, month, day", "carrier, origin, month")
 
 _COLUMNS = (
     "month",
