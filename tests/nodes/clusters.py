@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import contextlib
+import itertools
+import os
 import socket
 import time
 from collections.abc import Callable
@@ -15,13 +17,19 @@ PATIENCE_S = 120.0
 """For machines that are slow and busy."""
 
 
+# Below the ephemeral range and disjoint between workers, so that nobody takes a port before its node binds it.
+_WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
+_PORTS = itertools.islice(itertools.cycle(range(12_000 + _WORKER % 8, 30_000, 8)), os.getpid() % 2000, None)
+
+
 def free_ports(n: int) -> list[int]:
-    """Give ports at which nobody listens."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.socket()) for _ in range(n)]
-        for each in sockets:
-            each.bind(("127.0.0.1", 0))
-        return [each.getsockname()[1] for each in sockets]
+    """Return ports that are not in use."""
+    ports: list[int] = []
+    while len(ports) < n:
+        with contextlib.suppress(OSError), socket.socket() as probe:
+            probe.bind(("127.0.0.1", port := next(_PORTS)))
+            ports.append(port)
+    return ports
 
 
 def write_cluster(
