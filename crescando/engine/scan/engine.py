@@ -29,6 +29,7 @@ from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.read import lone
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.write.direct import Direct
@@ -258,7 +259,9 @@ class ScanEngine:
         if n_dirty:
             for sample in self._samples.values():
                 sample.note_changed(n_dirty)
-        if rest:
+        if len(rest) == 1 and not (cancelled and cancelled()) and self._read_alone(rest[0], answers):
+            n_operations += 1
+        elif rest:
             n_operations += self._execute_cycles(rest, answers, cancelled)
         # What was staged late has a place before what was executed meanwhile.
         if operations:
@@ -267,6 +270,21 @@ class ScanEngine:
             self._executed = max(self._executed, told[-1][0].position)
         self._count(n_operations)
         return answers.results(self._executed)
+
+    def _read_alone(self, operation: Plain, answers: Answers) -> bool:
+        """Answer a read without a cycle, if possible."""
+        if not isinstance(operation, Operation) or (table := self._tables.get(operation.shape.table)) is None:
+            return False
+        plan = self._plan(operation.shape, table)
+        if isinstance(plan, Exception) or not lone.qualifies(plan, table):
+            return False
+        table.compact()
+        with np.errstate(all="ignore"):
+            rows = lone.read_alone(plan, table, self._sample(table), operation)
+        if rows is not None:
+            answers.add(operation.sender, rows)
+            self._counters["rows_scanned"] += table.n_stored
+        return rows is not None
 
     def _execute_cycles(self, operations: list[Plain], answers: Answers, cancelled: Cancelled | None) -> int:
         """Run one cycle per table; return the number of operations."""

@@ -59,7 +59,7 @@ class Comparisons:
         self._accesses = [uses[0][0] for uses in alike.values()]
         slots, lows, highs, sampled, owners = fields = [list[int]() for _ in range(5)]
         for slot, uses in enumerate(alike.values()):
-            low, high = _intervals(table, uses)
+            low, high = intervals(table, [(access, group.constants) for access, group in uses])
             slots += [slot] * len(low)
             lows += low
             highs += high
@@ -118,7 +118,7 @@ class Comparisons:
             slots = np.bincount(self._entries[:, 0][wanted[self._owners]]).nonzero()[0].tolist()
         columns: list[Encoded | None] = [None] * len(self._accesses)
         for slot in slots:
-            columns[slot] = _encoded(source, self._accesses[slot].column)
+            columns[slot] = encoded(source, self._accesses[slot].column)
         skipped = [slot for slot in slots if columns[slot] is None]
         may_probe = skipped or len(operations) > SWEEPS_PER_PROBE
         for slot, count in enumerate(np.bincount(leading[selective]).tolist() if may_probe else ()):
@@ -176,14 +176,14 @@ class Comparisons:
         return rows, operations
 
 
-def _intervals(table: Table, uses: list[tuple[Access, Group]]) -> tuple[list[int], list[int]]:
+def intervals(table: Table, uses: list[tuple[Access, Constants]]) -> tuple[list[int], list[int]]:
     """Convert the constants of comparisons with the same `Access.form` to closed intervals of keys."""
     access = uses[0][0]
     kind, pool = table.types[access.column], table.pools.get(access.column)
     lists: list[list[Any]] = [[] for _ in access.comparisons]
-    for each, group in uses:
+    for each, constants in uses:
         for values, (_, parameter) in zip(lists, each.comparisons, strict=True):
-            values += group.constants.items(parameter.index)
+            values += constants.items(parameter.index)
     _, comparisons = access.form
     if pool is not None and len(lists) == 1:
         strings = [each for each in dict.fromkeys(lists[0]) if each is not None]
@@ -206,7 +206,7 @@ def _are_keys(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) ->
     return is_closed and all(compare_physically(kind, given.type) for _, given in comparisons)
 
 
-def _encoded(source: Source, column_id: int) -> Encoded | None:
+def encoded(source: Source, column_id: int) -> Encoded | None:
     """Return a column in the kernel's format, or None if stored rows would have to be decoded."""
     if not isinstance(source, Block):
         return _decoded(source, column_id)

@@ -60,7 +60,7 @@ class Sample:
 
     def counts(self, access: Access, low: list[int], high: list[int]) -> list[int]:
         """Count the sampled rows in each closed interval of keys; see `join.Bounds`."""
-        keys = self._sorted(access)
+        keys = self.sorted_keys(access)
         if access.is_point:
             if access.column not in self._frequencies:
                 self._frequencies[access.column] = Counter(keys)
@@ -70,17 +70,18 @@ class Sample:
 
     def share(self, access: Access) -> float:
         """Estimate the share of rows that an equality selects, if constants are distributed like the rows."""
-        keys = self._sorted(access)[::16]
+        keys = self.sorted_keys(access)[::16]
         return (sum(self.counts(access, keys, keys)) / len(keys) - 1) / self.n_rows if len(keys) else 0.0
 
     def peak(self, access: Access) -> float:
         """Estimate the largest share of rows that an equality can select."""
         if access.column not in self._peaks:
-            keys = self._sorted(access)
+            keys = self.sorted_keys(access)
             self._peaks[access.column] = max(self.counts(access, keys, keys), default=1) / max(self.n_rows, 1)
         return self._peaks[access.column]
 
-    def _sorted(self, access: Access) -> list[int]:
+    def sorted_keys(self, access: Access) -> list[int]:
+        """Return the sampled keys of a column in ascending order, without NULLs."""
         key = access.column, access.is_point
         keys = self._ordered.get(key)
         if keys is None:

@@ -114,7 +114,7 @@ def test_a_string_that_the_batch_adds_is_matched_afterwards():
 
 def test_counts_of_many_shapes_convert_each_column_once_and_share_one_result(monkeypatch):
     bench = _bench(ScanEngine())
-    monkeypatch.setattr(comparisons, "_intervals", converted := Mock(wraps=comparisons._intervals))
+    monkeypatch.setattr(comparisons, "intervals", converted := Mock(wraps=comparisons.intervals))
     batch = []
     for names in combinations(COLUMNS, 3):
         shape = Shape(Kind.READ, 1, 1, _where(bench, [(name, "=") for name in names]), (), COUNT)

@@ -1,0 +1,130 @@
+"""Answer a selective read that is alone in its batch, without the fixed cost of a cycle.
+
+Only plain columns and comparisons qualify, so no row can fail. Invalid parameters, partly covered
+key ranges and large results are left to the cycle.
+"""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.base import Rows
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.values import empty, to_column
+from crescando.engine.kernels.comparing import sweep
+from crescando.engine.plan import Access, Plan
+from crescando.engine.scan.match.comparisons import encoded, intervals
+from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS
+from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.read.paging import are_light
+from crescando.engine.scan.read.rowset import AllRows, TopRows
+from crescando.engine.statement.arcs import PART, WHOLE, cover_arc
+from crescando.engine.statement.shape import ColumnRef, Operation
+from crescando.engine.storage.segment import Block
+from crescando.engine.storage.table import Table
+
+ROWS_MAX = 4_096
+"""With more matches than this, the fixed cost of a cycle matters little."""
+
+_ONLY: I64 = np.zeros(1, np.int64)
+
+_Test = tuple[int, int, int, int]
+"""The number of sampled rows that pass, a column, and a closed interval of its keys."""
+
+_Found = list[tuple[Block, I64]]
+
+
+def qualifies(plan: Plan, table: Table) -> bool:
+    """Whether `read_alone` may be tried. Larger tables need the cycle's threads and cancellation."""
+    shape = plan.shape
+    return (
+        plan.is_read
+        and not (plan.residual or plan.fixes_key or shape.is_grouped)
+        and (bool(plan.comparisons) or shape.limit is not None)
+        and {type(each.term) for each in shape.projections} == {ColumnRef}
+        and 0 < table.n_stored <= POINT_BLOCK_ROWS
+    )
+
+
+def read_alone(plan: Plan, table: Table, sample: Sample, operation: Operation) -> Rows | None:
+    """Return the result of a read that `qualifies`, or None if it needs a cycle."""
+    shape, constants = plan.shape, Constants([[operation.parameters]])
+    covers = [cover_arc(operation.scope, arc) for arc in table.arcs]
+    if PART in covers or not constants.check(plan.parameters):
+        return None
+    limit = ROWS_MAX if shape.limit is None else operation.parameters[shape.limit.index]
+    if limit is None or not 0 < limit <= ROWS_MAX:
+        return None
+    terms = [each.term for each in shape.projections]
+    sink = AllRows(terms) if shape.limit is None else TopRows(terms, shape.order, np.array([limit]))
+    blocks = [each for each in table.blocks(POINT_BLOCK_ROWS) if covers[each.segment.arc] == WHOLE]
+    if isinstance(sink, TopRows) and not plan.comparisons:
+        found = _leading(table, sample, blocks, *sink.sort_columns[0], limit)
+    else:
+        tests = []
+        for access in plan.comparisons:
+            low, high = intervals(table, [(access, constants)])
+            tests.append((sample.counts(access, low, high)[0], access.column, low[0], high[0]))
+        found = _matching(table, sample, blocks, sorted(tests))
+    if found is None:
+        return None
+    for block, rows in found:
+        if len(rows):
+            sink.add(np.zeros(len(rows), np.int64), [None] * len(terms), block, rows)
+    offsets, values = sink.lay_out(_ONLY, 1)
+    if not are_light(values, offsets.item(1)):
+        return None
+    columns = tuple(map(to_column, values or [empty(term.type) for term in terms]))
+    head = np.array((operation.number, operation.position, 0), np.int64)
+    names = tuple([each.name for each in shape.projections])
+    return Rows(head[:1], head[1:2], head[2:], (operation.scope,), offsets, names, columns)
+
+
+def _matching(table: Table, sample: Sample, blocks: list[Block], tests: list[_Test]) -> _Found | None:
+    """Return the live rows that pass all tests; None if they are many or a column must be decoded."""
+    expected = float(table.n_stored)
+    for n_sampled, _, low, high in tests:
+        if low > high:
+            return []
+        expected *= n_sampled / max(sample.n_rows, 1)
+    if expected > ROWS_MAX:
+        return None
+    entries = np.array([(slot, *test[2:]) for slot, test in enumerate(tests)], np.int64)
+    starts, kernel = np.array((0, len(tests)), np.int64), kernels.selected(sweep)
+    found, n_found = [], 0
+    for block in blocks:
+        columns, live = [encoded(block, test[1]) for test in tests], block.live()
+        if None in columns:
+            return None
+        for rows, _ in kernel(columns, block.n_rows, starts, entries, _ONLY, ROWS_MAX):
+            found.append((block, rows if live is None else rows[live[rows]]))
+            n_found += len(rows)
+            if n_found > ROWS_MAX:
+                return None
+    return found
+
+
+def _leading(
+    table: Table, sample: Sample, blocks: list[Block], column: int, is_descending: bool, limit: int
+) -> _Found | None:
+    """Return the first `limit` rows by a column, with ties, or None.
+
+    The sample suggests a threshold, which is correct if at least `limit` rows are within it.
+    """
+    nulls_lead = not is_descending and any(column in block.segment.valid for block in blocks)
+    if nulls_lead or column in table.pools:
+        return None
+    access = Access(column, (), (), ())
+    keys, rank = sample.sorted_keys(access), 1 + 2 * limit * sample.n_rows // max(table.n_stored, 1)
+    if rank >= len(keys):
+        return None
+    low, high = (keys[~rank], int(KEY_MAX)) if is_descending else (int(KEY_MIN), keys[rank])
+    found = _matching(table, sample, blocks, [(sample.counts(access, [low], [high])[0], column, low, high)])
+    if found is None or sum([len(rows) for _, rows in found]) < limit:
+        return None
+    values = [block.segment.data[column][rows + block.start] for block, rows in found]
+    values = [~each for each in values] if is_descending else values
+    bound = np.partition(np.concatenate(values), limit - 1)[limit - 1]
+    return [(block, rows[each <= bound]) for (block, rows), each in zip(found, values, strict=True)]
