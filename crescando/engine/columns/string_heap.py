@@ -116,7 +116,7 @@ class Texts(Sequence[Any]):
     @staticmethod
     def join(lists: Sequence[Texts]) -> Texts:
         """Put lists of one kind end to end."""
-        filled = [texts for texts in lists if len(texts)]
+        filled = [texts for texts in lists if len(texts.offsets) > 1]
         if len(filled) <= 1:
             return filled[0] if filled else NO_TEXTS
         lengths = np.concatenate([texts.lengths for texts in filled])
@@ -246,6 +246,8 @@ class Texts(Sequence[Any]):
 
     def wire_pieces(self) -> list[bytes | memoryview]:
         """Give the list as it travels, in pieces that nobody has copied yet."""
+        if self is NO_TEXTS:
+            return [_NO_TEXTS_WIRE]
         head = bytes([int(self.binary), self.offsets.dtype.itemsize])
         count = len(self).to_bytes(8, "little")
         wide = f"<{self.offsets.dtype.kind}{self.offsets.dtype.itemsize}"
@@ -262,6 +264,8 @@ class Texts(Sequence[Any]):
         ValueError
             If the data is too short, or has offsets of an unknown width.
         """
+        if data == _NO_TEXTS_WIRE:
+            return NO_TEXTS
         if len(data) < 10 or data[0] > 1 or data[1] not in (4, 8):
             raise ValueError("string list has an unknown header")
         count = int.from_bytes(data[2:10], "little") + 1
@@ -276,11 +280,14 @@ class Texts(Sequence[Any]):
 NO_TEXTS = Texts(_NOTHING, np.zeros(1, np.uint32))
 """The empty list, of strings as well as of bytes."""
 
+_NO_TEXTS_WIRE = Texts(_NOTHING, NO_TEXTS.offsets).to_wire()
+"""Sent with every column that is not a string, so it is worth recognizing."""
+
 
 def offsets_of(lengths: I64) -> NDArray[Any]:
     """Give the offsets of texts that lie end to end."""
     offsets = np.zeros(len(lengths) + 1, np.int64)
-    np.cumsum(lengths, out=offsets[1:])
+    lengths.cumsum(out=offsets[1:])
     return narrowed(offsets)
 
 

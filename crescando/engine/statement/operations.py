@@ -230,11 +230,11 @@ class Members:
         """Give some of them, ascending, sender by sender in the order in which senders first speak."""
         if len(self.senders) == 1:
             return [(self.senders[0], kept)] if len(kept) else []
-        order = np.argsort(self.sender[kept], kind="stable")
-        ordered = kept[order]
-        cuts = np.diff(self.sender[ordered]).nonzero()[0] + 1
-        runs = sorted(np.split(ordered, cuts), key=lambda run: int(run[0])) if len(kept) else []
-        return [(self.sender_of(int(run[0])), run) for run in runs]
+        senders = self.sender[kept]
+        ordered, ends = kept[senders.argsort(kind="stable")], np.bincount(senders).cumsum().tolist()
+        runs = zip(self.senders, [0, *ends], ends, strict=False)
+        found = [(sender, ordered[start:stop]) for sender, start, stop in runs if stop > start]
+        return sorted(found, key=lambda each: each[1].item(0))
 
 
 def by_shape(entries: Sequence[Plain]) -> list[tuple[Shape, Members]]:

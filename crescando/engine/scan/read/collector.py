@@ -329,7 +329,8 @@ class Reader:
         named = members.scopes
         scopes = members.scope[locals_]
         if len(named) > 1:
-            numbers, scopes = np.unique(scopes, return_inverse=True)
+            numbers = np.bincount(scopes).nonzero()[0]
+            scopes = numbers.searchsorted(scopes)
             named = [named[number] for number in numbers.tolist()]
         return members.number[locals_], members.position[locals_], scopes.astype(np.int64), tuple(named)
 
