@@ -224,13 +224,17 @@ class Submitted(Generic[E]):
         wanted = self._n_added
 
         def behind() -> None:
-            if self._n_taken >= wanted:
-                callback()
-                return
-            with self._loop.lock:
-                some = self._first()
-            self._soon(behind)
-            self._take(some)
+            try:
+                if self._n_taken < wanted:
+                    with self._loop.lock:
+                        some = self._first()
+                    self._take(some)
+            finally:
+                # In the same pass if possible: a brief read would complete before its cancellation.
+                if self._n_taken >= wanted:
+                    callback()
+                else:
+                    self._soon(behind)
 
         self._loop.hand_over(behind)
 
