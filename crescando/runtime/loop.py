@@ -7,6 +7,7 @@ the scanning threads only hand things over.
 from __future__ import annotations
 
 import asyncio
+import os
 import threading
 import time
 from collections import deque
@@ -21,10 +22,14 @@ T = TypeVar("T")
 
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Give a new event loop for sockets: uvloop's where it is installed, which does more in less time."""
+    """Return a new event loop: uvloop's if installed, which has faster sockets and cross-thread wake-ups."""
     try:
         import uvloop
-    except ImportError:
+
+        # libuv aborts the process if one of its descriptors has the number of a closed standard stream.
+        for descriptor in range(3):
+            os.fstat(descriptor)
+    except (ImportError, OSError):
         return asyncio.new_event_loop()
     loop: asyncio.AbstractEventLoop = uvloop.new_event_loop()
     return loop
@@ -64,7 +69,9 @@ class Agenda:
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
         """Call back at a time."""
-        return self._loop.call_later(when_s - self.now_s(), callback)
+        delay_s = when_s - self.now_s()
+        # uvloop rounds to milliseconds; a timer that fired at once would be set again in a busy loop.
+        return self._loop.call_later(max(delay_s, 0.001) if delay_s > 0 else 0, callback)
 
     def hand_over(self, callback: Callable[[], None]) -> None:
         """Call back from any thread; the turns that result run in the same pass of the event loop."""
@@ -105,7 +112,7 @@ class LoopThread:
     name : str
         Of the thread, as debuggers show it.
     loop : asyncio.AbstractEventLoop, optional
-        One that does not run yet, from `new_event_loop` if it is to serve many sockets.
+        A loop that is not running. Defaults to `new_event_loop`.
 
     Attributes
     ----------
@@ -116,7 +123,7 @@ class LoopThread:
     """
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop | None = None) -> None:
-        self.loop = loop or asyncio.new_event_loop()
+        self.loop = loop or new_event_loop()
         self.agenda = Agenda(self.loop)
         self.lock = threading.Lock()
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
