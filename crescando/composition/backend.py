@@ -175,12 +175,11 @@ class LoopBackend:
 
     def _take(self, submitted: deque[Any]) -> None:
         self._is_pipelining = len(submitted) > 1
-        for kind, entries in groupby(submitted, type):
-            for asked in entries if kind is Asked else (Asked(*zip(*entries, strict=True)),):
-                self._last_taken = asked.tokens[-1]
-                if type(asked.requests) is not Alike or asked.requests.shape.kind is not Kind.READ:
-                    self._last_write = self._last_taken
-                self._request(asked)
+        for asked in _batches(submitted):
+            self._last_taken = asked.tokens[-1]
+            if type(asked.requests) is not Alike or asked.requests.shape.kind is not Kind.READ:
+                self._last_write = self._last_taken
+            self._request(asked)
         self._pump.need_turn()
 
     def _request(self, asked: Asked) -> None:
@@ -606,6 +605,17 @@ class LoopBackend:
         left.fail_all(error)
         for future in asked:
             fail(future, error)
+
+
+def _batches(submitted: deque[Any]) -> list[Asked]:
+    """Combine consecutive (token, request) pairs into batches."""
+    if len(submitted) == 1 and type(pair := submitted[0]) is tuple:
+        return [Asked(pair[:1], pair[1:])]
+    return [
+        asked
+        for kind, entries in groupby(submitted, type)
+        for asked in (entries if kind is Asked else (Asked(*zip(*entries, strict=True)),))
+    ]
 
 
 def _after_change(done: Future[Any]) -> Future[Any]:

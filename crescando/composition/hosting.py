@@ -186,10 +186,14 @@ class Processes:
         def execute(work: Execution) -> None:
             if hosted.engine is None:
                 return
-            scan: Callable[[], Executed] = partial(work.run, hosted.engine, perf_counter, worked_s)
+            scan: Callable[[], Executed]
             if work.is_light and not self._n_scanning and is_brief and is_brief(hosted.engine, work.steps[0]):
+                # Reading the CPU clock is a system call, which a lone operation does not justify.
+                is_lone = len(work.steps[0]) == 1  # type: ignore[arg-type]
+                scan = partial(work.run, hosted.engine, perf_counter, None if is_lone else worked_s)
                 self._finish(hosted, pump, (scan if meter is None else meter.inline(scan))())
                 return
+            scan = partial(work.run, hosted.engine, perf_counter, worked_s)
             self._n_scanning += 1
             self._scanner.submit(
                 scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump)

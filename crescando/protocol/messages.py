@@ -243,7 +243,12 @@ LONG_BYTES = 1 << 20
 
 def is_long(results: Results) -> bool:
     """Say whether results are a piece that the client says it has taken."""
-    answers: list[Rows | Partials] = [*results.rows, *results.partials]
-    if any(answer.part or answer.has_more for answer in answers):
-        return True
-    return bool(answers) and results.n_bytes > LONG_BYTES
+    answers: tuple[Rows | Partials, ...] = (*results.rows, *results.partials)
+    n_bytes = 0
+    for answer in answers:
+        if answer.part or answer.has_more:
+            return True
+        n_bytes += answer.n_bytes
+    if answers and (results.written or results.failed):
+        n_bytes += msgspec.structs.replace(results, rows=(), partials=()).n_bytes
+    return n_bytes > LONG_BYTES

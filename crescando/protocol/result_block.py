@@ -30,6 +30,9 @@ STRETCHES_KEPT = 8
 FEW_ROWS = 64
 """So few are looked up one by one."""
 
+FEW_BYTES = 4096
+"""A dictionary of this size is decoded without a kernel call."""
+
 Row = tuple[Any, ...]
 
 _TEXTUAL = frozenset({DataType.STRING, DataType.BYTES})
@@ -130,8 +133,12 @@ def _few_values(column: Column) -> list[Any]:
         values = [each if valid else None for each, valid in zip(values, column.valid.tolist(), strict=True)]
     if kind in _TEXTUAL:
         texts = column.texts
-        strings: Any = texts if len(values) < 4 else texts.to_list()
-        return [None if code is None else strings[code] for code in values]
+        if texts.heap.size > FEW_BYTES or texts.offsets.size > 4 * FEW_ROWS:
+            strings: Any = texts if len(values) < 4 else texts.to_list()
+            return [None if code is None else strings[code] for code in values]
+        data, ends = texts.heap.tobytes(), texts.offsets.tolist()
+        decode: Any = bytes if texts.binary else bytes.decode
+        return [None if code is None else decode(data[ends[code] : ends[code + 1]]) for code in values]
     return [python_value(kind, each) for each in values] if kind in _CONVERTED else values
 
 

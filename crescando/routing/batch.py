@@ -158,6 +158,8 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         """Give the ring ranges of the message at `index`."""
         start, stop = self.range_offsets.item(index), self.range_offsets.item(index + 1)
         low, high = self.range_low, self.range_high
+        if stop - start == 1:
+            return (KeyRange(low.item(start), high.item(start)),)
         return tuple([KeyRange(low.item(at), high.item(at)) for at in range(start, stop)])
 
     def payload_of(self, index: int) -> bytes:

@@ -63,3 +63,11 @@ def test_of_a_large_block_few_rows_are_kept() -> None:
         stop = min(start + 10, n)
         assert large.rows(start, stop) == [(value,) for value in range(start, stop)]
     assert sum(map(len, large._stretches.values())) == STRETCHES_KEPT * ROWS_TOGETHER
+
+
+@pytest.mark.parametrize("repeats", [1, 2000])
+def test_few_strings_are_decoded_from_small_and_large_dictionaries(repeats):
+    strings = ["", None, "a\0b" * repeats, "é🙂", "é🙂"]
+    blobs = [b"\xff" * repeats, b"", None, b"\0", b"x"]
+    block = block_of({DataType.STRING: strings, DataType.BYTES: blobs})
+    assert block.rows(0, 5) == list(zip(strings, blobs, strict=True))

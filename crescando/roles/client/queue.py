@@ -16,7 +16,7 @@ from crescando.protocol.requests import Alike
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.in_flight_batches import WRITE, Run
-from crescando.roles.client.tracking.payload import Packing
+from crescando.roles.client.tracking.payload import Encodings, Packing
 from crescando.roles.client.tracking.records import Asked, Behind, Waiting
 
 _ISOLATION = attrgetter("isolation")
@@ -44,6 +44,7 @@ class Requests:
         self._waiting: deque[Waiting | Asked] = deque()
         self.last_write = 0
         self._direct = direct
+        self._encodings: Encodings = {}
         self._n_waiting = self._n_asked = self._n_numbered = 0
         self._unnumbered: dict[int, Behind] = {}
         """By how many writes had been asked for."""
@@ -106,9 +107,9 @@ class Requests:
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[Packing, Run]:
         """Take what goes into the next submission, as `Packing`; its messages are numbered from `first`."""
-        packing = Packing(self._waiting, n_max, bytes_max)
+        packing = Packing(self._waiting, n_max, bytes_max, self._encodings)
         run = packing.run(first)
-        self._n_waiting -= len(packing)
+        self._n_waiting -= run.n_open
         n_writes = run.states.count(WRITE)
         if n_writes:
             if self._unnumbered:

@@ -46,7 +46,7 @@ class Weighing:
         return Weighs(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
 
 
-_NOT_MOVED = Moved()
+_NOT_MOVED, _NOT_PINNED = Moved(), PinsDone()
 
 COPY_SHARE = 0.5
 """Copies, and reads of pins, may each take so much of the time that operations take beside them: who
@@ -136,6 +136,11 @@ class Execution:
         processor = processor or clock
         begin_s = 0.0 if clock is None else clock()
         busy_from_s = 0.0 if processor is None else processor()
+        if self.is_light and self.journal is None and self.pins.images.is_idle:
+            only = tuple(engine.execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
+            took_s = 0.0 if clock is None else clock() - begin_s
+            worked_s = 0.0 if processor is None else processor() - busy_from_s
+            return Executed(only, self.upto, took_s, worked_s, moved=_NOT_MOVED, pinned=_NOT_PINNED)
         results: list[Results] = []
         areas, has_operations = self.copies.areas, False
         for step, written_bytes in zip(self.steps, self._written_bytes(), strict=True):

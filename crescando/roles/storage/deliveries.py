@@ -85,6 +85,7 @@ class Arrivals:
             limits.cycle_operations, limits.cycle_s
         )
         self.shapes = Shapes(limits.shapes, limits.shapes_bytes)
+        self._last_shapes = _Shared(b"", self.shapes)
         self._records_max = limits.records
         self._ledger = ledger
         self._apply = apply
@@ -113,13 +114,37 @@ class Arrivals:
         return left
 
     def _take(self, part: Delivery, reads_at: int | None) -> None:
-        shapes, done = _Shared(part.shared, self.shapes), 0
+        shapes, done = self._last_shapes, 0
+        if part.shared != shapes.encoded:
+            shapes = _Shared(part.shared, self.shapes)
+            if len(part.shared) <= LARGE_BYTES:
+                self._last_shapes = shapes
+        if len(part.number) == 1 and reads_at is None and self._take_lone(part, shapes):
+            return
         for start, run in decode_runs(part, shapes.__getitem__):
             if reads_at is None or run.is_read:
                 self._take_each(part, done, start, shapes, reads_at)
                 self._queue(run, reads_at)
                 done = start + len(run)
         self._take_each(part, done, len(part.number), shapes, reads_at)
+
+    def _take_lone(self, part: Delivery, shapes: _Shared) -> bool:
+        """Queue a delivery of one small, plain operation without slicing columns; False for any other."""
+        kind, payload = part.kind.item(), part.payload
+        if kind not in (_READ, _WRITE) or len(payload) > LARGE_BYTES:
+            return False
+        try:
+            call = decode_call(part.payload_of(0))
+            if call.then or not (known := shapes[call.shape]) or known.shape.table != part.table.item():
+                return False
+            parameters, scope = _parameters(known, call, kind), part.scopes[part.scope.item()]
+        except _UNDECODABLE:
+            return False
+        work = Operation(
+            part.position.item(), part.sender, part.number.item(), known.shape, parameters, scope
+        )
+        self._queue(Bunch((work,), len(payload) + OPERATION_BYTES, kind == _READ), None)
+        return True
 
     def _take_each(
         self, part: Delivery, start: int, stop: int, shapes: _Shared, reads_at: int | None
@@ -210,6 +235,7 @@ class _Shared(dict[int, KnownShape | None]):
     """The shapes of one delivery by number, decoded on first use; None if malformed."""
 
     def __init__(self, shared: bytes, shapes: Shapes) -> None:
+        self.encoded = shared
         self._shapes = shapes
         try:
             self._bodies = decode_shapes(shared)
@@ -217,7 +243,9 @@ class _Shared(dict[int, KnownShape | None]):
             self._bodies = ()
 
     def __missing__(self, code: int) -> KnownShape | None:
-        known = self[code] = self._shapes.of(self._bodies[code]) if 0 <= code < len(self._bodies) else None
+        if not 0 <= code < len(self._bodies):
+            return None
+        known = self[code] = self._shapes.of(self._bodies[code])
         return known
 
 

@@ -209,6 +209,10 @@ class Ledger:
         # Of a write to what is only being copied here there is nothing to tell yet.
         if len(unknown) and unknown.arcs:
             self.written.keep(unknown, limit)
+        if len(every) == 1 and not self.report_all:
+            scope = self.scopes.pop(every[0], _NOTHING)[0]
+            part = written if scope in (written.arcs, _WHOLE) else written.within(scope)
+            return [part] if part.arcs else []
         numbers = dict.fromkeys(every)  # The writes of a transaction share a number.
         scopes = [self.scopes.pop(number, _NOTHING)[0] for number in numbers]
         if self.report_all:

@@ -245,7 +245,9 @@ class Application:
     def _on_stable(self, peer: ProcessId, message: Stable) -> None:
         if peer == self.lead:
             self._outgoing.credit = message.credit
-        exceptions = tuple(e for e in message.exceptions if e.number > self.acknowledged)
+        exceptions = message.exceptions and tuple(
+            e for e in message.exceptions if e.number > self.acknowledged
+        )
         if message.upto <= self.acknowledged and not exceptions:
             return
         self.acknowledged = max(self.acknowledged, message.upto)

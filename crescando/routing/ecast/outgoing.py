@@ -76,14 +76,14 @@ class Outgoing:
                 self._send(head)
                 continue
             n = self._allowed(head)
-            if n < len(head):
+            if n < len(head.kind):
                 self.waiting.appendleft(head.slice(n, len(head)))
-            if n == 0:
-                break
-            part = head.slice(0, n)
-            self._send(part)
-            self.sent = part.last
-            taken.append(part)
+                if n == 0:
+                    break
+                head = head.slice(0, n)
+            self._send(head)
+            self.sent = head.last
+            taken.append(head)
         return taken
 
     def _send(self, part: Submission) -> None:

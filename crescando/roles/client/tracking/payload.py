@@ -10,6 +10,7 @@ from __future__ import annotations
 from bisect import bisect_left, bisect_right
 from collections import deque
 from collections.abc import Iterator, Sequence
+from functools import lru_cache
 from itertools import accumulate, chain
 from typing import Any, overload
 
@@ -28,7 +29,7 @@ from crescando.protocol.loads import ORDERED_CHUNK
 from crescando.protocol.requests import Alike, Request, Step
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run
 from crescando.roles.client.tracking.records import Asked, Waiting
-from crescando.routing.batch import GROWS, I64, U32, U64, Submission, offsets_of
+from crescando.routing.batch import GROWS, I64, U8, U32, U64, Submission, offsets_of
 from crescando.types import MessageKind, ProcessId, Scope
 
 _READ = Kind.READ
@@ -37,6 +38,11 @@ _CONFIG_MESSAGE = int(MessageKind.CONFIG)
 
 _Header = tuple[int, int, int, bool]
 """A shape's number in the submission, message kind and table, and whether it may add data."""
+
+Encodings = dict[int, tuple[Shape, bytes, bool]]
+"""By a shape's id: the shape, so that the id is not reused, its encoding, and whether it may add data."""
+
+ENCODINGS_MAX, ENCODING_BYTES_MAX = 512, 4096
 
 TOGETHER = 256
 """Requests whose payloads are made at once, though a submission may have room for fewer."""
@@ -83,6 +89,8 @@ class Packing:
         Requests that are taken at most.
     bytes_max : int
         With so many bytes of payloads and shapes no more are taken.
+    encodings : dict, optional
+        A cache of encoded shapes, to be passed to each of a client's submissions.
 
     Attributes
     ----------
@@ -90,7 +98,10 @@ class Packing:
         Of the operations taken.
     """
 
-    def __init__(self, waiting: deque[Waiting | Asked], n_max: int, bytes_max: int) -> None:
+    def __init__(
+        self, waiting: deque[Waiting | Asked], n_max: int, bytes_max: int, encodings: Encodings | None = None
+    ) -> None:
+        self._encodings = {} if encodings is None else encodings
         self.tokens: list[int] = []
         self._shapes: dict[bytes, int] = {}
         self._headers: dict[int, _Header] = {}
@@ -180,13 +191,21 @@ class Packing:
     def _header(self, shape: Shape) -> _Header:
         header = self._headers.get(id(shape))
         if header is None:
-            encoded = shape.encode()
+            _, encoded, grows = self._encodings.get(id(shape)) or self._encode(shape)
             if encoded not in self._shapes:
                 self._room -= len(encoded)
             code = self._shapes.setdefault(encoded, len(self._shapes))
             kind = _READ_MESSAGE if shape.kind is _READ else _WRITE_MESSAGE
-            header = self._headers[id(shape)] = code, kind, shape.table, shape.may_grow
+            header = self._headers[id(shape)] = code, kind, shape.table, grows
         return header
+
+    def _encode(self, shape: Shape) -> tuple[Shape, bytes, bool]:
+        entry = shape, shape.encode(), shape.may_grow
+        if len(self._encodings) >= ENCODINGS_MAX:
+            self._encodings.clear()
+        if len(entry[1]) <= ENCODING_BYTES_MAX:
+            self._encodings[id(shape)] = entry
+        return entry
 
     def run(self, first: int) -> Run:
         """Return the operations, numbered from `first`, for tracking."""
@@ -194,6 +213,17 @@ class Packing:
 
     def submission(self, sender: ProcessId, first: int, acknowledged: int, offsets: Spread) -> Submission:
         """Return the messages, numbered from `first`; `offsets` spreads reads over the replicas."""
+        shared = encode_shapes(tuple(self._shapes))
+        if len(self._kinds) == 1 and len(self._ranges[0]) == 1:
+            kind, table, ranges, ends = _lone_columns(self._kinds[0], self._tables[0], self._lengths[0])
+            offset = np.array((next(offsets) | (GROWS if self._growing else 0),), np.uint32)
+            start, end = self._ranges[0][0]
+            low = np.array((start,), np.uint64)
+            high = low if start == end else np.array((end,), np.uint64)
+            payload = self._payloads[0]
+            return Submission(
+                sender, first, kind, table, offset, ranges, low, high, ends, payload, shared, acknowledged
+            )
         replica_offset = offsets.take(len(self._kinds))
         if len(self._growing) == 1:
             replica_offset[self._growing[0]] = replica_offset.item(self._growing[0]) | GROWS
@@ -211,7 +241,7 @@ class Packing:
             range_high=high,
             payload_offsets=offsets_of(self._lengths),
             payload=b"".join(self._payloads),
-            shared=encode_shapes(tuple(self._shapes)),
+            shared=shared,
             acknowledged=acknowledged,
         )
 
@@ -241,6 +271,14 @@ class _InParts(Sequence[Request]):
 
 
 _STATES = bytes(READ if kind == _READ_MESSAGE else WRITE for kind in range(256))
+
+
+@lru_cache(1024)
+def _lone_columns(kind: int, table: int, n_bytes: int) -> tuple[U8, I64, I64, I64]:
+    """Return the read-only kind, table, range offsets and payload offsets of one message with one range."""
+    numbers = np.array((table, 0, 1, 0, n_bytes), np.int64)
+    numbers.flags.writeable = False
+    return np.frombuffer(bytes((kind,)), np.uint8), numbers[:1], numbers[1:3], numbers[3:]
 
 
 def _range_columns(ranges: list[Scope]) -> tuple[I64, U64, U64]:

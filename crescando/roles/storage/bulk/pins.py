@@ -283,7 +283,8 @@ class Pins:
         self._is_behind = done.is_behind
         if pinned_bytes is not None:
             self._keeps_bytes = pinned_bytes > 0
-        self._expire(now_s)
+        if self._pins:
+            self._expire(now_s)
         for pin, taken in done.taken:
             self._on_taken(pin, taken, now_s)
         for job, answer in done.given:

@@ -419,6 +419,8 @@ class Staging:
     def flush(self, now_s: float, *, delivered: int) -> None:
         """Ask for what is lacking, answer who asks, and let bytes go that nobody has ordered."""
         self._now_s = now_s
+        if not (self._lacking or self._kept or self._asked):
+            return
         for digest, lacking in self._lacking.items():
             if lacking.asked is None and now_s >= lacking.ask_at_s:
                 self._ask(digest, lacking)

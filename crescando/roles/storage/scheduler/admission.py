@@ -253,9 +253,15 @@ class Admission(Generic[C]):
         """Give what shares the next cycle, in order."""
         share, stretch_max = (1.0, STRETCH_MAX) if self._since_few >= SHORT_FOR else (SHORT_SHARE, 1)
         load = Load(self.costs, self._operations_max, share * self._target_s, stretch_max)
-        admitted: Admitted[C] = Admitted(load)
         self._since_few += 1
         fresh = self._fresh
+        if self.n == 1 and fresh and not self._runs:
+            bunch, n_bytes = fresh.pop(), self.n_bytes
+            load.admit_only(bunch)
+            self.n, self.n_bytes, self.backlog_s, self._was_brief = 0, 0, 0.0, False
+            written_bytes = 0 if bunch.is_read else n_bytes
+            return Admitted(load, [[*bunch.entries]], [written_bytes], bunch.last_position, n_bytes)
+        admitted: Admitted[C] = Admitted(load)
         is_contended = self._runs or (self.n > FEW and len({each.sender for each in fresh}) > 1)
         if not is_contended and load.admit_all(fresh, self.n):
             admitted.take(fresh)

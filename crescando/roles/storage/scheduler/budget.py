@@ -253,6 +253,8 @@ class Costs:
     def each_s(self, bunch: Bunch) -> float:
         """Return the mean estimated time of a bunch's operations, excluding scans."""
         n = len(bunch.work)
+        if n == 1:
+            return self.of(bunch.shape).each_s * bunch.weight
         return _work_s(self.weigh(bunch, 0, n, {})) / n
 
     def learn(self, weights: Weights, took_s: float) -> None:
@@ -372,6 +374,13 @@ class Load:
         for bunch in bunches:
             self._costs.weigh(bunch, 0, len(bunch.work), weights)
         return self.admit(weights, n, is_atomic=n == 1)
+
+    def admit_only(self, bunch: Bunch) -> None:
+        """Take on the cycle's only operation, which always fits."""
+        cost = self._costs.of(bunch.shape)
+        self.weights[cost] = weight = bunch.weight
+        self._scanned.add(cost.scan)
+        self.n, self._scans_s, self._each_s = 1, cost.scan.seconds, cost.each_s * weight
 
     def admit_some(self, bunch: Bunch, n_max: int) -> int:
         """Advance ``bunch.n_entering`` by up to `n_max` operations that fit; returns their number."""

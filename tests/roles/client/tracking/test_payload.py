@@ -4,11 +4,14 @@ from __future__ import annotations
 
 from collections import deque
 
+import pytest
+
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Shape
 from crescando.protocol.requests import Request
-from crescando.roles.client.tracking.payload import Packing
+from crescando.roles.client.tracking.payload import ENCODINGS_MAX, Packing, Spread
+from crescando.routing.batch import fault_of
 from crescando.schema import DataType
-from crescando.types import FULL_RING
+from crescando.types import FULL_RING, KeyRange, ProcessId
 
 BYTES_MAX = 1 << 20
 LONG = 100_000
@@ -44,3 +47,26 @@ def test_one_statement_many_times_counts_once() -> None:
     packing = Packing(deque((token, request) for token in range(200)), 1024, BYTES_MAX)
 
     assert len(packing) == 200
+
+
+@pytest.mark.parametrize("key_range", [FULL_RING, KeyRange(FULL_RING.high, FULL_RING.high), KeyRange(3, 9)])
+@pytest.mark.parametrize(
+    "shape", [Shape(Kind.READ, 4, 1), Shape(Kind.DELETE, 5, 1), Shape(Kind.INSERT, 6, 1, columns=(0,))]
+)
+def test_a_lone_message_equals_the_first_of_a_batch(shape, key_range):
+    requests, me = [Request(shape, (7,), (key_range,))] * 2, ProcessId("client", "c")
+    lone, batch = (
+        Packing(deque(enumerate(requests)), n, BYTES_MAX).submission(me, 8, 2, Spread(1)) for n in (1, 2)
+    )
+    assert (len(lone), len(batch), fault_of(lone)) == (1, 2, "")
+    assert (lone.message(0), lone.shared, lone.acknowledged) == (batch.message(0), batch.shared, 2)
+
+
+def test_the_encoding_cache_is_bounded_and_never_stale():
+    encodings, me = {}, ProcessId("client", "c")
+    for table in range(2 * ENCODINGS_MAX):
+        request = Request(Shape(Kind.READ, table, 1), (), (FULL_RING,))
+        for _ in range(2):
+            packing = Packing(deque([(0, request)]), 1, BYTES_MAX, encodings)
+            assert request.shape.encode() in packing.submission(me, 1, 0, Spread(1)).shared
+        assert 0 < len(encodings) <= ENCODINGS_MAX
