@@ -133,7 +133,8 @@ class Server:
     def _describe(self) -> Described:
         known = {(process.role, process.node) for process in self._processes}
         places = [Place(role, node, *self._address) for role, node in sorted(known | {(NODE, NAME)})]
-        described = describe_processes(self._processes, self._routers(), places, SocketLimits().request_bytes)
+        limits = getattr(self._far, "limits", SocketLimits())  # A plug-in was given the defaults.
+        described = describe_processes(self._processes, self._routers(), places, limits.request_bytes)
         return replace(described, plugins=self._components.plugins)
 
     # The certificate.

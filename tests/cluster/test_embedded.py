@@ -229,7 +229,8 @@ def test_in_an_event_loop_too_everything_comes_behind_what_was_submitted_before(
     asyncio.run(main())
 
 
-def test_a_read_is_cancelled_though_its_turn_has_not_ended(store: crescando.Store) -> None:
+def test_a_read_is_cancelled_though_its_turn_has_not_ended(store: crescando.Store, monkeypatch) -> None:
+    monkeypatch.setattr("crescando.composition.client_queue.TURN_MAX_S", 60.0)
     read = store.table("counters").prepare_select(["v"], "k = ?")
 
     async def main() -> None:

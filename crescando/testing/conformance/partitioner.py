@@ -3,15 +3,16 @@
 from __future__ import annotations
 
 import os
-import pickle
 import random
 import subprocess
 import sys
 from collections.abc import Iterator
 from pathlib import Path
+from pkgutil import resolve_name
 from tempfile import TemporaryDirectory
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from crescando.client.data.columns import take
@@ -20,13 +21,14 @@ from crescando.client.data.intake import take_in
 from crescando.engine.statement.partition import U64, ring_positions
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.engine.statement.ranges import key_interval, number_of
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Kind, Shape, decode_parameters, encode_parameters
 from crescando.errors import PluginError, SpecError
-from crescando.registry import Choice
+from crescando.registry import Choice, select
 from crescando.schema import CustomPartition, Partition, TableSchema
 from crescando.testing.conformance.rules import ConformanceError
 
 _TIMEOUT_S = 300.0
+_ROWS = Shape(Kind.INSERT, 0, 0)
 
 
 def check_partitioner(
@@ -86,7 +88,7 @@ def check_partitioner(
         # Errors that wrap no exception come from comparing two calls.
         raise ConformanceError("valid results" if error.__cause__ else "deterministic", str(error)) from error
     if second_process:
-        again = _in_second_process(partitioner, keys, where)
+        again = _in_second_process(schema, column, where)
         require("second process", again == positions, every, "has another position in a new interpreter")
 
 
@@ -108,7 +110,7 @@ def _intervals(values: list[Any], rng: random.Random, n: int) -> Iterator[tuple[
         yield [(">=", order[low]), ("<=", order[high])], order[low : high + 1]
 
 
-def _in_second_process(partitioner: Partition | Choice, keys: Any, where: str) -> U64:
+def _in_second_process(schema: TableSchema, column: Column, where: str) -> U64:
     environment = os.environ | {
         "PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path)),
         "PYTHONHASHSEED": "2" if os.environ.get("PYTHONHASHSEED") == "1" else "1",
@@ -117,10 +119,10 @@ def _in_second_process(partitioner: Partition | Choice, keys: Any, where: str) -
     with TemporaryDirectory() as folder:
         path = Path(folder, "exchange")
         try:
-            path.write_bytes(pickle.dumps((partitioner, keys)))
+            path.write_bytes(msgspec.msgpack.encode((schema, encode_parameters(_ROWS, (column,)))))
             command = [sys.executable, "-c", f"from {__name__} import _answer; _answer()", str(path)]
             subprocess.run(command, env=environment, capture_output=True, timeout=_TIMEOUT_S, check=True)
-        except (pickle.PicklingError, AttributeError, TypeError, subprocess.SubprocessError) as error:
+        except subprocess.SubprocessError as error:
             output = (getattr(error, "stderr", None) or b"").decode(errors="replace").strip()
             cause = output.splitlines()[-1] if output else error
             raise ConformanceError(
@@ -131,7 +133,10 @@ def _in_second_process(partitioner: Partition | Choice, keys: Any, where: str) -
 
 def _answer() -> None:
     path = Path(sys.argv[1])
-    schema, column = _table(*pickle.loads(path.read_bytes()))
+    schema, keys = msgspec.msgpack.decode(path.read_bytes(), type=tuple[TableSchema, bytes])
+    (column,) = decode_parameters(_ROWS, keys)
+    if isinstance(schema.partition, CustomPartition) and ":" in schema.partition.plugin.name:
+        select("partitioner", resolve_name(schema.partition.plugin.name))  # Passed as a class.
     # One by one in reverse, to expose positions that depend on the order of first use.
     found = [ring_positions(schema, column.slice(row, row + 1)) for row in reversed(range(len(column)))]
     np.concatenate(found[::-1]).tofile(path)
