@@ -17,7 +17,7 @@ PATIENCE_S = 120.0
 """For machines that are slow and busy."""
 
 
-# Below the ephemeral range and disjoint between workers, so that nobody takes a port before its node binds it.
+# Below the ephemeral range and disjoint between workers, so that a port stays free until its node starts.
 _WORKER = int(os.environ.get("PYTEST_XDIST_WORKER", "gw0").removeprefix("gw"))
 _PORTS = itertools.islice(itertools.cycle(range(12_000 + _WORKER % 8, 30_000, 8)), os.getpid() % 2000, None)
 
