@@ -86,7 +86,9 @@ def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators,
 
     monkeypatch.setattr(direct.Direct, "execute", counting)
     monkeypatch.setattr(differential, "World", KeyWorld)
-    for seed in range(8 * chunk, 8 * chunk + 8):
+    for seed in range(8 * chunk, 8 * chunk + 32):
+        if seed >= 8 * chunk + 8 and set(done) == set(Kind):
+            break
         game = differential.Play(830_000 + seed, plain=False, others=(1, 2))
         for size in (1, 30, 2, 1, 3, 20, 2):
             game.next_batch(differential.Shares(), size)
