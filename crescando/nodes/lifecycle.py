@@ -92,7 +92,7 @@ def run_node(
     Returns
     -------
     int
-        `ENDED`, also if it left the cluster because somebody had it leave; `FAILED`, `STOPPED` or `LOST`.
+        `ENDED`, also if an administrator removed it from the cluster; `FAILED`, `STOPPED` or `LOST`.
     """
     signals: list[int] = []
 

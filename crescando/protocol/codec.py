@@ -101,7 +101,7 @@ class WireCodec:
         return _ENCODER.encode(message if pack is None else pack(message))
 
     def decode(self, data: bytes | memoryview) -> Any:
-        """Give the message that `encode` wrote, whoever it is of; nothing of it refers to `data`.
+        """Decode a message from any sender; the result holds no reference to `data`.
 
         Raises
         ------
@@ -111,10 +111,10 @@ class WireCodec:
         return _decode(self._decoder, data)
 
     def decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str = "") -> Decode | None:
-        """Give what decodes the messages of one process to another one.
+        """Return the decoder for messages from one process to another.
 
         A message that the sender's role may not send there is refused before it is
-        built, and so is one that names somebody else as its sender.
+        built, and so is one that names another process as its sender.
 
         Parameters
         ----------

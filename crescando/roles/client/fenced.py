@@ -94,7 +94,7 @@ class FencedClient(Client):
         super()._on_expelled(event, now_s)
 
     def _release(self, reason: str) -> None:
-        """Give up everything that has no message number."""
+        """Abandon every request that has no message number."""
         load_steps = self._beside.take_all()
         for token, request in self._requests.take_all():
             if request.load is None:

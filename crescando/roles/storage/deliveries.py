@@ -40,7 +40,7 @@ _READ_KIND, _WITH_ROWS = Kind.READ, (Kind.INSERT, Kind.UPSERT)
 _UNDECODABLE = msgspec.MsgspecError, ValueError, IndexError, TypeError, RecursionError
 
 LARGE_BYTES = 4096
-"""A larger operation is queued separately, because a bunch knows only the mean size of its operations."""
+"""A larger operation is queued separately, because a batch knows only the mean size of its operations."""
 
 Stage = Callable[[ChunkOrder, ProcessId, int, int, Scope], None]
 
@@ -149,7 +149,7 @@ class Arrivals:
     def _take_each(
         self, part: Delivery, start: int, stop: int, shapes: _Shared, reads_at: int | None
     ) -> None:
-        """Decode messages individually; consecutive plain operations become one bunch."""
+        """Decode messages individually; consecutive plain operations become one batch."""
         sender, payload, scopes = part.sender, part.payload, part.scopes
         headers = [
             x[start:stop].tolist() for x in (part.kind, part.table, part.position, part.number, part.scope)

@@ -409,5 +409,5 @@ class TopRows(AllRows):
 
 
 def _ranks(operations: I64) -> I64:
-    """Give each row's place among those of its read; `operations` is ascending."""
+    """Return each row's index within its read; `operations` is ascending."""
     return np.arange(len(operations)) - operations.searchsorted(operations)
