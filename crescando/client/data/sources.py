@@ -55,7 +55,8 @@ def split_columns(
         return _split_pandas(rows, schema)
     if _is_from(rows, "pandas", "Series") and len(rows) and not any(map(_is_row, rows)):
         raise TypeMismatchError(
-            "rows cannot be a Series of values; use .to_dict() for one row, or .to_frame() for one column"
+            "rows cannot be a Series of values; use .to_dict() with nan_is_null=True for one row, "
+            "or .to_frame() for one column"
         )
     if _is_from(rows, "polars", "DataFrame"):
         return {series.name: series for series in rows.get_columns()}

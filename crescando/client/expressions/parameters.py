@@ -298,6 +298,8 @@ def bindings(
             f"no value for parameter {missing[0]!r}"
             if missing
             else f"{extra[0]!r} is not a parameter of the statement"
+            if isinstance(extra[0], str)
+            else "remove the extra values"
         )
         raise PredicateError(
             f"the statement has {counted(len(keys), 'parameter')} and was given "

@@ -178,7 +178,7 @@ class Translator:
             return tested.is_null()
         if type(what).__name__ == "Boolean":
             return tested.is_true() if what.this else tested.is_false()
-        raise self._refusal(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; write = to compare")
+        raise self._refusal(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
 
     def _between(self, node: Node) -> Expr:
         self._only(node, "this", "low", "high")
@@ -308,7 +308,7 @@ class Translator:
         name = str(node.this).removeprefix(FUNCTION)
         if name in ("count", "sum", "min", "max", "avg"):
             raise self._refusal(
-                node, f"{name}() is an aggregate; write aggregate(x=agg.{name}(...)) and refer to it as x"
+                node, f"{name}() is an aggregate; write aggregate(x=agg.{name}(...)), and x for the call"
             )
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
         if name not in _FUNCTIONS:
