@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import signal
 import sys
 
 from crescando.nodes.clusterfile import read_cluster_file
@@ -11,6 +12,7 @@ from tests.nodes.clusters import PATIENCE_S
 
 def main() -> int:
     """Run the cluster until somebody ends it."""
+    signal.signal(signal.SIGHUP, signal.SIG_DFL)  # The tests may run under nohup.
     launcher = Launcher(read_cluster_file(sys.argv[1]), module=sys.argv[2])
     with launcher.running():
         if launcher.wait_ready(PATIENCE_S):
