@@ -1,0 +1,106 @@
+"""The ``--db`` option: a data directory or the URL of a running store."""
+
+from __future__ import annotations
+
+import argparse
+import shutil
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Any
+
+import crescando
+from crescando.cli.clusters import seconds
+from crescando.client.futures.waiting import checked_timeout
+from crescando.errors import CrescandoError, SpecError
+
+MEMORY = ":memory:"
+TIMEOUT_S = 300.0
+
+
+def add_target(parser: argparse.ArgumentParser, *, required: bool = True) -> None:
+    """Add the options that `open_target` reads."""
+    group = parser.add_argument_group("store")
+    group.add_argument(
+        "--db",
+        metavar="TARGET",
+        required=required,
+        default=MEMORY,
+        help="a data directory or a crescando:// URL"
+        + ("" if required else " (default: a temporary store in memory)"),
+    )
+    for flag, metavar, default, meaning in (
+        ("--tls", "PATH", "certs", "the client's credentials file or its directory"),
+        ("--client", "NAME", "app", "the client name, if --tls is a directory"),
+        ("--transport", "NAME", "tls", "the cluster's transport plug-in"),
+    ):
+        group.add_argument(
+            flag, metavar=metavar, default=default, help=f"with a URL: {meaning} (default: {default})"
+        )
+    group.add_argument(
+        "--timeout",
+        type=seconds,
+        metavar="SECONDS",
+        default=TIMEOUT_S,
+        help=f"seconds to wait for each operation (default: {TIMEOUT_S:g})",
+    )
+
+
+def is_missing(target: str) -> bool:
+    """Return whether the target is a path that holds no store."""
+    from crescando.durability.directory import MARKER
+
+    return target != MEMORY and "://" not in target and not (Path(target).expanduser() / MARKER).exists()
+
+
+@contextmanager
+def open_target(parsed: argparse.Namespace, *, create: bool) -> Iterator[crescando.Store[Any]]:
+    """Open the store named by ``--db``. A store created here is removed if it ends without tables.
+
+    Raises
+    ------
+    SpecError
+        If the store does not exist and `create` is false.
+    """
+    target, timeout_s = parsed.db, checked_timeout(parsed.timeout, TIMEOUT_S)
+    opened: Any
+    if "://" in target:
+        opened = crescando.connect(
+            target, tls=parsed.tls, client=parsed.client, transport=parsed.transport, timeout_s=timeout_s
+        )
+    elif not is_missing(target):
+        opened = crescando.open(target, timeout_s=timeout_s)
+    elif create:
+        opened = _new_store(target, timeout_s)
+    else:
+        raise SpecError(
+            f"there is no store at {target!r}; check --db, "
+            "or create one with CREATE TABLE or 'crescando load'"
+        )
+    with opened as store:
+        yield store
+
+
+@contextmanager
+def _new_store(target: str, timeout_s: float) -> Iterator[crescando.Store[Any]]:
+    from crescando.durability.directory import LOCK, MARKER, locked
+
+    root = Path(target).expanduser().resolve()
+    created = [path for path in (root, *root.parents) if not path.exists()]
+    with crescando.open(target, timeout_s=timeout_s) as store:
+        marker = (root / MARKER).read_bytes()
+        try:
+            yield store
+        finally:
+            with suppress(CrescandoError, OSError):
+                if not store.tables():
+                    store.close()
+                    with locked(root):
+                        # Every open rewrites the marker, so this detects use by another process.
+                        if (root / MARKER).read_bytes() == marker:
+                            for generation in root.glob("generation-" + "[0-9]" * 6):
+                                shutil.rmtree(generation)
+                            (root / MARKER).unlink()
+                            (root / LOCK).unlink()
+                    for path in created:
+                        path.rmdir()
