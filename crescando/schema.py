@@ -159,6 +159,12 @@ class ColumnDef(msgspec.Struct, frozen=True, array_like=True):
     id: int = -1
 
 
+def check_column_name(name: object) -> None:
+    """Raise `SpecError` unless `name` is a valid column name."""
+    if not isinstance(name, str) or not _COLUMN_NAME.fullmatch(name):
+        raise SpecError(f"column name {name!r} is not a non-empty Unicode string without NUL; rename it")
+
+
 class HashPartition(msgspec.Struct, frozen=True, array_like=True, tag="hash"):
     """Distribute rows by a salted 64-bit hash of the partition key. This is the default."""
 
@@ -254,7 +260,8 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     columns : tuple of ColumnDef
         Between 1 and 4,096 columns.
     partition_key : str
-        The NOT NULL column that determines where a row is stored.
+        The NOT NULL column that determines where a row is stored. A table without a primary key may pass
+        an empty string; its rows are then distributed at random.
     primary_key : tuple of str
         NOT NULL columns that identify a row, including the partition key. If empty, rows have only a
         hidden key.
@@ -302,7 +309,17 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
     @property
     def key_columns(self) -> frozenset[str]:
         """The partition key and primary key columns, which cannot be updated."""
-        return frozenset({self.partition_key, *self.primary_key})
+        return frozenset({self.partition_key, *self.primary_key} - {""})
+
+    def renamed(self, old: str, new: str) -> TableSchema:
+        """Return the schema with a column renamed, in the keys too. Ids and the version are unchanged."""
+        names = {self.column(old).name: new}
+        return msgspec.structs.replace(
+            self,
+            columns=tuple(msgspec.structs.replace(x, name=names.get(x.name, x.name)) for x in self.columns),
+            partition_key=names.get(self.partition_key, self.partition_key),
+            primary_key=tuple(names.get(name, name) for name in self.primary_key),
+        )
 
     def with_ids(self, table_id: int) -> TableSchema:
         """Return the schema as the catalog stores it, with ids assigned and version 1."""
@@ -332,16 +349,18 @@ class TableSchema(msgspec.Struct, frozen=True, array_like=True):
             )
         known: set[str] = set()
         for name in self.column_names:
-            if not isinstance(name, str) or not _COLUMN_NAME.fullmatch(name):
-                raise SpecError(
-                    f"column name {name!r} is not a non-empty Unicode string without NUL; rename it"
-                )
+            check_column_name(name)
             if name in known:
                 raise SpecError(f"column {name!r} is declared twice")
             known.add(name)
         if len(set(self.primary_key)) < len(self.primary_key):
             raise SpecError(f"the primary key {self.primary_key!r:.200} names a column twice")
-        for key in (self.partition_key, *self.primary_key):
+        is_keyless = self.partition_key == ""
+        if is_keyless and (self.primary_key or not isinstance(self.partition, HashPartition)):
+            raise SpecError(
+                f"table {self.name!r} has a primary key or a partition function; name its partition key"
+            )
+        for key in () if is_keyless else (self.partition_key, *self.primary_key):
             column = self.column(key)
             if column.nullable:
                 raise SpecError(f"key column {key!r} must be declared nullable=False")

@@ -1,9 +1,11 @@
-"""Reads and writes on one table."""
+"""Reads, writes and schema changes on one table."""
 
 from __future__ import annotations
 
 import time
-from collections.abc import Callable, Mapping
+from asyncio import _get_running_loop
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sized
+from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -38,8 +40,10 @@ from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
+from crescando.client.expressions.expression import data_type
 from crescando.client.prepared import (
     SCHEMA_ERRORS,
+    Build,
     PreparedStatement,
     Statement,
     builder,
@@ -47,12 +51,12 @@ from crescando.client.prepared import (
     submit_once,
 )
 from crescando.engine.statement.shape import Kind
-from crescando.errors import CrescandoError, StatementError
+from crescando.errors import CrescandoError, SpecError, StatementError
 from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
 RECHECK_S = 1.0
-"""How long an invalid read waits for the catalog, so that an outage barely delays its error."""
+"""How long an invalid statement waits for the catalog, so that an outage barely delays its error."""
 
 PreparedRead = PreparedStatement[ReadHandle[Answer]]
 PreparedWrite = PreparedStatement[WriteHandle]
@@ -95,6 +99,79 @@ class Table:
     def schema(self) -> TableSchema:
         """The table's schema, from the session's cached catalog."""
         return self._desk.schema(self.name)
+
+    # Schema changes.
+    def add_column(self, name: str, type: DataType | str, *, timeout_s: float | None = None) -> None:
+        """Append a nullable column, which is NULL in existing rows. The table remains available.
+
+        Parameters
+        ----------
+        name : str
+            The column name.
+        type : DataType or str
+            The column type, such as ``DataType.INT64`` or ``"decimal(9,2)"``.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Raises
+        ------
+        SpecError
+            If the name or the type is invalid.
+        RefusedError
+            If the name is in use, or the table has the maximum number of columns.
+        """
+        self.add_column_nowait(name, type).result(timeout_s)
+
+    def add_column_nowait(self, name: str, type: DataType | str) -> ControlHandle[None]:
+        """Like `add_column`, but return a handle."""
+        check_column_name(name)
+        try:
+            column = ColumnDef(name, data_type(type))
+        except StatementError as error:
+            raise SpecError(f"column {name!r}: {error}") from None
+        return self._alter(self._desk.backend.add_column, column)
+
+    def drop_column(self, name: str, *, timeout_s: float | None = None) -> None:
+        """Drop a column and its values. Open loads that supply the column are aborted.
+
+        Raises
+        ------
+        UnknownColumnError
+            If the column does not exist.
+        RefusedError
+            If it is part of a key, or the table's only column.
+        """
+        self.drop_column_nowait(name).result(timeout_s)
+
+    def drop_column_nowait(self, name: str) -> ControlHandle[None]:
+        """Like `drop_column`, but return a handle."""
+        check_column_name(name)
+        return self._alter(self._desk.backend.drop_column, name)
+
+    def rename_column(self, old: str, new: str, *, timeout_s: float | None = None) -> None:
+        """Rename a column, which may be part of a key. No rows move.
+
+        Raises
+        ------
+        UnknownColumnError
+            If `old` does not exist.
+        SpecError
+            If `new` is not a valid name.
+        RefusedError
+            If `new` is in use.
+        """
+        self.rename_column_nowait(old, new).result(timeout_s)
+
+    def rename_column_nowait(self, old: str, new: str) -> ControlHandle[None]:
+        """Like `rename_column`, but return a handle."""
+        check_column_name(old)
+        check_column_name(new)
+        return self._alter(self._desk.backend.rename_column, old, new)
+
+    def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
+        self._desk.check_usable()
+        future = change(self.name, *arguments)
+        return ControlHandle(self._desk.home, future, lambda _: None, f"the change of table {self.name!r}")
 
     # Writes.
     def insert(
@@ -175,7 +252,12 @@ class Table:
         StatementError
             If the statement is invalid. Nothing is sent.
         """
-        handle: WriteHandle = submit_once(self._desk, self.name, params, _update, where, set, returning)
+        try:
+            handle: WriteHandle = submit_once(self._desk, self.name, params, _update, where, set, returning)
+        except SCHEMA_ERRORS:
+            if not self._may_retry(params, returning):
+                raise
+            handle = submit_once(self._desk, self.name, params, _update, where, set, returning)
         return handle
 
     def delete(self, where: Where, params: Params = (), *, returning: Returning = None) -> WriteHandle:
@@ -195,7 +277,12 @@ class Table:
         WriteHandle
             The pending write.
         """
-        handle: WriteHandle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
+        try:
+            handle: WriteHandle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
+        except SCHEMA_ERRORS:
+            if not self._may_retry(params, returning):
+                raise
+            handle = submit_once(self._desk, self.name, params, _delete, where, None, returning)
         return handle
 
     # Reads.
@@ -398,7 +485,7 @@ class Table:
         """Return a `PreparedStatement` for a `select` whose parameters are supplied later."""
         build = _distinct if distinct else _select
         select = builder(build, where, None, columns, order_by, offset, limit, isolation)
-        return PreparedStatement(self._desk, self.name, select)
+        return self._prepare(select)
 
     def prepare_aggregate(
         self,
@@ -416,15 +503,15 @@ class Table:
         build = builder(
             _aggregate, where, None, aggregates, group_by, having, order_by, offset, limit, isolation
         )
-        return PreparedStatement(self._desk, self.name, build)
+        return self._prepare(build)
 
     def prepare_update(self, where: Where, set: SetList, *, returning: Returning = None) -> PreparedWrite:
         """Return a `PreparedStatement` for an `update` whose parameters are supplied later."""
-        return PreparedStatement(self._desk, self.name, builder(_update, where, set, returning))
+        return self._prepare(builder(_update, where, set, returning))
 
     def prepare_delete(self, where: Where, *, returning: Returning = None) -> PreparedWrite:
         """Return a `PreparedStatement` for a `delete` whose parameters are supplied later."""
-        return PreparedStatement(self._desk, self.name, builder(_delete, where, None, returning))
+        return self._prepare(builder(_delete, where, None, returning))
 
     def __repr__(self) -> str:
         return f"<table {self.name!r}>"
@@ -433,8 +520,25 @@ class Table:
         try:
             return submit_rows(self._desk, kind, self.name, rows, nan_is_null, returning)
         except SCHEMA_ERRORS:
+            if not self._may_retry(rows, returning):
+                raise
+        return submit_rows(self._desk, kind, self.name, rows, nan_is_null, returning)
+
+    def _prepare(self, build: Build) -> PreparedStatement[Any]:
+        try:
+            return PreparedStatement(self._desk, self.name, build)
+        except SCHEMA_ERRORS:
+            if not self._may_retry():
+                raise
+        return PreparedStatement(self._desk, self.name, build)
+
+    def _may_retry(self, *inputs: object) -> bool:
+        """Refresh the catalog after a statement did not fit it; an event loop must not wait for that."""
+        if _get_running_loop() is not None:
             self._desk.recheck_catalog()
-            raise
+            return False
+        self._refresh(None)
+        return all(map(_is_reusable, inputs))
 
     def _wait(
         self,
@@ -450,7 +554,8 @@ class Table:
         try:
             handle = read()
         except SCHEMA_ERRORS:
-            if not self._has_changed(known, timeout_s):
+            self._refresh(timeout_s)
+            if self._desk.backend.catalog().get(self.name) == known:
                 raise
             handle = read()
         began_s = time.monotonic()
@@ -460,13 +565,20 @@ class Table:
             left_s = (self._desk.timeout_s if timeout_s is None else timeout_s) - (time.monotonic() - began_s)
             return read().only_result(max(0.0, left_s))
 
-    def _has_changed(self, known: TableSchema | None, timeout_s: float | None) -> bool:
+    def _refresh(self, timeout_s: float | None) -> None:
         desk = self._desk
         with suppress(CrescandoError):  # The statement's own error is the more useful one.
             desk.check_usable()
             refresh = ControlHandle(desk, desk.backend.refresh_catalog(), dict, "the catalog")
             refresh.result(min(RECHECK_S, desk.timeout_s if timeout_s is None else timeout_s))
-        return desk.backend.catalog().get(self.name) != known
+
+
+def _is_reusable(argument: object) -> bool:
+    """Whether an argument can be read again: it is not an iterator or a stream, and contains none."""
+    if isinstance(argument, (Mapping, list, tuple)):
+        items = argument.values() if isinstance(argument, Mapping) else argument
+        return all(isinstance(each, Sized) or not isinstance(each, Iterable) for each in items)
+    return argument is None or (isinstance(argument, Sized) and not isinstance(argument, Iterator))
 
 
 # Builders take the predicate, the assignments (None except in an update), their options and the schema.

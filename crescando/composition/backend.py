@@ -32,6 +32,7 @@ from crescando.errors import (
     OperationError,
     PluginError,
     RefusedError,
+    UnknownColumnError,
     UnknownTableError,
 )
 from crescando.process import Handle
@@ -42,12 +43,16 @@ from crescando.roles.client.core import Client
 from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable, n_requests
 from crescando.routing.control import (
     AbortLoad,
+    AddColumn,
     BeginLoad,
     CloseLoad,
+    ColumnMessage,
     CreateTable,
+    DropColumn,
     DropTable,
     Leave,
     Pin,
+    RenameColumn,
     RenewLoad,
     encode_message,
 )
@@ -56,7 +61,7 @@ from crescando.routing.rubberband.messages import ConfigMessage
 from crescando.routing.store import StoreConfig, decode_config
 from crescando.runtime.loop import LoopThread
 from crescando.runtime.pump import Pump
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.transport.base import Transport
 from crescando.types import KeyRange, LoadId, ProcessId
 
@@ -223,6 +228,39 @@ class LoopBackend:
         self._change_catalog(encode_message(DropTable(name)), done, dropped)
         return done
 
+    def add_column(self, table: str, column: ColumnDef) -> Future[None]:
+        """Add a column; see `Backend.add_column`."""
+        return self._alter(AddColumn(table, column))
+
+    def drop_column(self, table: str, column: str) -> Future[None]:
+        """Drop a column; see `Backend.drop_column`."""
+        return self._alter(DropColumn(table, column))
+
+    def rename_column(self, table: str, old: str, new: str) -> Future[None]:
+        """Rename a column; see `Backend.rename_column`."""
+        return self._alter(RenameColumn(table, old, new))
+
+    def _alter(self, message: ColumnMessage) -> Future[None]:
+        done: Future[None] = Future()
+        before = self._tables.get(message.table)
+
+        def altered(catalog: Mapping[str, TableSchema], *, is_last: bool) -> bool:
+            if catalog.get(message.table) is not before or is_last:
+                resolve(done, None)
+            return done.done()
+
+        def refused(error: RefusedError) -> None:
+            def explain(lookup: Future[Mapping[str, TableSchema]]) -> None:
+                fail(done, error if lookup.exception() else _missing(message, lookup.result()) or error)
+
+            try:
+                self.refresh_catalog().add_done_callback(explain)
+            except ClosedError:
+                fail(done, error)
+
+        self._change_catalog(encode_message(message), done, altered, refused)
+        return done
+
     def catalog(self) -> Mapping[str, TableSchema]:
         """Give the newest catalog this client has heard of."""
         return self._tables
@@ -239,10 +277,16 @@ class LoopBackend:
         return done
 
     def _change_catalog(
-        self, payload: bytes, done: Future[Any], check: Check[Mapping[str, TableSchema]]
+        self,
+        payload: bytes,
+        done: Future[Any],
+        check: Check[Mapping[str, TableSchema]],
+        refused: Callable[[RefusedError], None] | None = None,
     ) -> None:
         def decided(completion: Completion) -> None:
-            if completion.error is not None:
+            if refused is not None and isinstance(completion.error, RefusedError):
+                refused(completion.error)
+            elif completion.error is not None:
                 fail(done, completion.error)
             else:
                 self._ask_catalog(_after_change(done), check)
@@ -267,10 +311,13 @@ class LoopBackend:
     def _set_catalog(self, config: StoreConfig) -> None:
         # An unchanged schema keeps its identity, by which plans are cached.
         old = self._tables
-        self._tables = {new.name: old[new.name] if self._is_current(new) else new for new in config.tables}
+        self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in config.tables}
 
     def _is_current(self, schema: TableSchema | None) -> bool:
-        return schema is None or (known := self._tables.get(schema.name)) is schema or known == schema
+        """Whether a schema's ids still denote the same table, which may have been altered since."""
+        if schema is None or (known := self._tables.get(schema.name)) is schema or known == schema:
+            return True
+        return known is not None and _is_altered(schema, known)
 
     def _ask_configuration(self, done: Future[Any], check: Check[StoreConfig], attempt: int = 1) -> None:
         """Ask until the configuration shows what it must: a router may still lag behind.
@@ -616,6 +663,28 @@ def _batches(submitted: deque[Any]) -> list[Asked]:
         for kind, entries in groupby(submitted, type)
         for asked in (entries if kind is Asked else (Asked(*zip(*entries, strict=True)),))
     ]
+
+
+def _missing(message: ColumnMessage, catalog: Mapping[str, TableSchema]) -> Exception | None:
+    """Return the error for a change whose table or column does not exist."""
+    if message.table not in catalog:
+        return UnknownTableError(message.table, tuple(catalog))
+    names = catalog[message.table].column_names
+    if isinstance(message, AddColumn) or message.column in names:
+        return None
+    return UnknownColumnError(message.column, message.table, names)
+
+
+def _is_altered(old: TableSchema, new: TableSchema) -> bool:
+    """Whether `new` can be a later version of `old`; a cluster that restarts empty reuses table ids."""
+
+    def layout(schema: TableSchema) -> object:
+        keys = [schema.column(name) for name in (schema.partition_key, *schema.primary_key) if name]
+        return schema.id, schema.partition, [key.id for key in keys]
+
+    types = {column.id: column.type for column in old.columns}
+    is_retyped = any(types.get(column.id, column.type) is not column.type for column in new.columns)
+    return old.version < new.version and layout(old) == layout(new) and not is_retyped
 
 
 def _after_change(done: Future[Any]) -> Future[Any]:

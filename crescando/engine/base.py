@@ -375,7 +375,7 @@ class BasicEngine(Protocol):
         ...
 
     def alter_table(self, schema: TableSchema) -> None:
-        """Apply a new schema that adds or drops columns. Added columns are NULL in every row."""
+        """Apply a schema that adds, drops or renames columns. Match them by id; added ones are NULL."""
         ...
 
     def execute(self, operations: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:

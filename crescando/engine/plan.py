@@ -14,6 +14,7 @@ from dataclasses import dataclass, field
 import msgspec
 
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
+from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
 from crescando.schema import TableSchema
 
@@ -222,19 +223,6 @@ def _has_simple_output(shape: Shape) -> bool:
 
 def _is_plain(op: str, parameter: Parameter) -> bool:
     return op == "=" or (op in _FLIPPED and not parameter.type.is_textual)
-
-
-def columns_of(term: Term) -> frozenset[int]:
-    """Give the ids of the columns that a term reads."""
-    found: set[int] = set()
-    pending = [term]
-    while pending:
-        node = pending.pop()
-        if isinstance(node, ColumnRef):
-            found.add(node.column)
-        elif isinstance(node, Apply):
-            pending.extend(node.args)
-    return frozenset(found)
 
 
 def n_nodes(term: Term) -> int:

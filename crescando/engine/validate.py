@@ -10,8 +10,10 @@ operators pass, and sizes are bounded by our own limits.
 
 from __future__ import annotations
 
+from hashlib import blake2b
 from typing import Any
 
+import msgspec
 import numpy as np
 
 from crescando.engine import kernels
@@ -65,13 +67,46 @@ def validate_shape(shape: Shape, schema: TableSchema) -> None:
     ------
     StaleShape
         If it names another table, or a column that the schema lacks or types
-        differently.
+        differently, or if a schema change has altered its meaning; see `with_names`.
     StatementError
         If it is malformed whatever the schema.
     """
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
     _Walk(schema).shape(shape)
+    if shape.names and shape.schema_version != schema.version and shape.names != _names_digest(shape, schema):
+        raise StaleShape(f"the columns of table {schema.name!r} have changed")
+
+
+def with_names(shape: Shape, schema: TableSchema) -> Shape:
+    """Return a shape that becomes stale when its column names, or ``*``, would resolve differently.
+
+    Other schema changes do not affect it, so that it keeps its position in the session's order.
+    """
+    outputs = (*(x.term for x in shape.projections), *shape.group_by, *(x.column for x in shape.returning))
+    is_star = len({each.column for each in outputs if isinstance(each, ColumnRef)}) == len(schema.columns)
+    return msgspec.structs.replace(shape, names=-1 if is_star else _names_digest(shape, schema))
+
+
+def _names_digest(shape: Shape, schema: TableSchema) -> int:
+    used = {*shape.columns, *(each.column for each in shape.assignments)}.union(
+        *map(columns_of, terms_of(shape))
+    )
+    names = msgspec.msgpack.encode([column.name for column in schema.columns if column.id in used])
+    return 1 + int.from_bytes(blake2b(names, digest_size=7).digest(), "little")
+
+
+def columns_of(term: Term) -> frozenset[int]:
+    """Give the ids of the columns that a term reads."""
+    found: set[int] = set()
+    pending = [term]
+    while pending:
+        node = pending.pop()
+        if isinstance(node, ColumnRef):
+            found.add(node.column)
+        elif isinstance(node, Apply):
+            pending.extend(node.args)
+    return frozenset(found)
 
 
 def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any, ...]) -> None:

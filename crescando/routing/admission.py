@@ -16,6 +16,7 @@ from crescando.routing.control import (
     DropTable,
     LoadMessage,
     Pin,
+    RenameColumn,
     Suspect,
     Sync,
     Trust,
@@ -40,7 +41,7 @@ def check_control(
     match body:
         case Suspect(accused) | Trust(accused):
             _check_voter(sender, accused, membership)
-        case CreateTable() | DropTable() | AddColumn() | DropColumn():
+        case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supers may")
             catalog.after(body)

@@ -14,8 +14,15 @@ import msgspec
 
 from crescando.errors import CrescandoError, UnknownTableError
 from crescando.routing.base import Refusal
-from crescando.routing.control import AddColumn, CatalogMessage, CreateTable, DropColumn, DropTable
-from crescando.schema import RangePartition, TableSchema
+from crescando.routing.control import (
+    AddColumn,
+    CatalogMessage,
+    CreateTable,
+    DropColumn,
+    DropTable,
+    RenameColumn,
+)
+from crescando.schema import ColumnDef, RangePartition, TableSchema
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
@@ -77,6 +84,8 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
                 return self._with_column(self._known(name), message)
             case DropColumn(name):
                 return self._without_column(self._known(name), message)
+            case RenameColumn(name):
+                return self._renamed(self._known(name), message)
 
     def _known(self, name: str) -> TableSchema:
         try:
@@ -99,6 +108,7 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def _with_column(self, table: TableSchema, message: AddColumn) -> Catalog:
+        _check_unused(table, message.column.name)
         if not message.column.nullable:
             raise Refusal(
                 f"column {message.column.name!r} must be nullable, since existing rows have no value for it"
@@ -111,14 +121,22 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
     def _without_column(self, table: TableSchema, message: DropColumn) -> Catalog:
         if message.column in table.key_columns:
-            raise Refusal(f"column {message.column!r} is part of a key of table {table.name!r}")
-        try:
-            gone = table.column(message.column)
-        except CrescandoError as error:
-            raise Refusal(str(error)) from error
+            raise Refusal(
+                f"column {message.column!r} is part of a key of table {table.name!r} and cannot be dropped"
+            )
+        gone = _column(table, message.column)
+        if len(table.columns) == 1:
+            raise Refusal(f"{gone.name!r} is the only column of table {table.name!r}; drop the table instead")
         index = self.tables.index(table)
         columns = tuple(column for column in table.columns if column.id != gone.id)
         changed = msgspec.structs.replace(table, columns=columns, version=table.version + 1)
+        return self._changed(index, _checked(changed), self.next_columns[index])
+
+    def _renamed(self, table: TableSchema, message: RenameColumn) -> Catalog:
+        old = _column(table, message.column)
+        _check_unused(table, message.name)
+        index = self.tables.index(table)
+        changed = msgspec.structs.replace(table.renamed(old.name, message.name), version=table.version + 1)
         return self._changed(index, _checked(changed), self.next_columns[index])
 
     def _changed(self, index: int, table: TableSchema, next_column: int) -> Catalog:
@@ -135,6 +153,18 @@ EMPTY_CATALOG = Catalog()
 
 def _id_of(table: TableSchema) -> int:
     return table.id
+
+
+def _column(table: TableSchema, name: str) -> ColumnDef:
+    try:
+        return table.column(name)
+    except CrescandoError as error:
+        raise Refusal(str(error)) from error
+
+
+def _check_unused(table: TableSchema, name: str) -> None:
+    if name in table.column_names:
+        raise Refusal(f"column {name!r} of table {table.name!r} already exists; choose another name")
 
 
 def _checked(schema: TableSchema) -> TableSchema:

@@ -83,6 +83,14 @@ class DropColumn(msgspec.Struct, frozen=True, array_like=True, tag="drop_column"
     column: str
 
 
+class RenameColumn(msgspec.Struct, frozen=True, array_like=True, tag="rename_column"):
+    """Rename any column; it keeps its id and its values."""
+
+    table: str
+    column: str
+    name: str
+
+
 class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
     """Begin a change of the keyspace: expand, contract, replace or rebalance (RB13 §6.4).
 
@@ -254,7 +262,8 @@ class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
     reason: str
 
 
-CatalogMessage = CreateTable | DropTable | AddColumn | DropColumn
+ColumnMessage = AddColumn | DropColumn | RenameColumn
+CatalogMessage = CreateTable | DropTable | ColumnMessage
 LoadMessage = (
     BeginLoad
     | RenewLoad

@@ -163,14 +163,15 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         return committed is not None and committed >= epoch
 
     def without_tables(self, tables: tuple[TableSchema, ...]) -> Loads:
-        """Give the same for the tables that are left."""
-        left = {table.id for table in tables}
-        if all(load.table in left for load in self.open) and all(job[0] in left for job in self.jobs):
-            return self
-        return Loads(
-            tuple(load for load in self.open if load.table in left),
+        """Return the loads and jobs that a catalog change leaves; a load ends with any of its columns."""
+        left = {table.id: table for table in tables}
+        after = Loads(
+            tuple(
+                x for x in self.open if x.table in left and all(map(left[x.table].column_by_id, x.columns))
+            ),
             tuple(job for job in self.jobs if job[0] in left),
         )
+        return self if after == self else after
 
     def check(self, body: LoadMessage, role: str, tables: tuple[TableSchema, ...]) -> None:
         """Refuse what may not take effect.
@@ -188,7 +189,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 self._check_begin(body, known.get(body.table))
             case CommitLoad() | SealLoad() | PublishLoad():
                 if not self.is_repeat(body.table, body.job, body.epoch):
-                    self._check_end(body, self._open(body.load), known)
+                    self._check_end(body, self._open(body.load))
             case ExpireLoad(load, renewals):
                 if self._open(load).renewals != renewals:
                     raise Refusal("the load's lease was renewed")
@@ -241,15 +242,12 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if n_left >= LOADS_MAX and not self.is_repeat(body.table, body.job, body.epoch):
             raise Refusal(f"{LOADS_MAX} loads are open; commit or abort some")
 
-    def _check_end(
-        self, body: CommitLoad | SealLoad | PublishLoad, load: Load, tables: dict[int, TableSchema]
-    ) -> None:
+    def _check_end(self, body: CommitLoad | SealLoad | PublishLoad, load: Load) -> None:
         if body.epoch == AT_COMMIT or not 0 < len(body.job) <= NAME_MAX:
             raise Refusal(f"ending load {load.id} requires a valid job name and epoch")
         named = _named(load, body)
         if (body.table, body.job, body.epoch) != (named.table, named.job, named.epoch):
             raise Refusal(f"load {load.id} belongs to another table, job or epoch")
-        _check_columns(load.columns, tables[load.table])
         if isinstance(body, PublishLoad):
             if not load.is_sealed:
                 raise Refusal(f"load {load.id} is not sealed")

@@ -41,6 +41,7 @@ from crescando.routing.control import (
     Pin,
     PublishLoad,
     Ready,
+    RenameColumn,
     SealLoad,
     Suspect,
     Sync,
@@ -396,7 +397,7 @@ class TableConfig:
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():
                 return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
-            case DropTable() | AddColumn() | DropColumn():
+            case DropTable() | AddColumn() | DropColumn() | RenameColumn():
                 catalog = self.catalog.after(body)
                 tables = {each.id: self._tables[each.id] for each in catalog.tables}
                 loads = self.loads.without_tables(catalog.tables)

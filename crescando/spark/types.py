@@ -304,7 +304,7 @@ def check_write(
         For one that is missing, too many, twice or of another type.
     """
     names = columns_of(table, frame.fieldNames(), "the DataFrame")
-    keys = table.primary_key or (table.partition_key,)
+    keys = table.primary_key
     if write in ("upsert", "update", "delete") and not table.primary_key:
         raise TypeMismatchError(
             f"table {table.name!r} has no primary key, which {write} requires; use insert or overwrite"
@@ -317,7 +317,7 @@ def check_write(
         wanted = tuple(name for name in table.column_names if name in names or name in keys)
     else:
         wanted = table.column_names
-    required = {*keys, table.partition_key}
+    required = set(table.key_columns)
     if write in ("insert", "overwrite"):
         required |= {each.name for each in table.columns if not each.nullable}
     for name in table.column_names:

@@ -33,6 +33,7 @@ from crescando.routing.rubberband import (
     Ready,
     Rebalance,
     Reconfigure,
+    RenameColumn,
     Replace,
     Rubberband,
     Suspect,
@@ -466,6 +467,9 @@ def _config_destset(view: View, message: Message) -> Mapping[ProcessId, Scope] |
                 and column_name in tables[name].column_names
                 and column_name not in {tables[name].partition_key, *tables[name].primary_key}
             )
+        case RenameColumn(name, old, new):
+            names = tables[name].column_names if name in tables else ()
+            is_allowed = old in names and new not in names
         case Reconfigure(asked, _, predecessor):
             gives_up = isinstance(asked, Replace | Contract) and asked.process == sender
             is_allowed = (
@@ -484,7 +488,10 @@ def _config_destset(view: View, message: Message) -> Mapping[ProcessId, Scope] |
             known = {table.id for table in view.tables}
             is_allowed = sender.role == "client" and 0 < lease_s <= 86_400
             is_allowed = is_allowed and len(set(pinned)) == len(pinned) > 0 and known.issuperset(pinned)
-    if isinstance(body, CreateTable | DropTable | AddColumn | DropColumn) and sender.role == "storage":
+    if (
+        isinstance(body, CreateTable | DropTable | AddColumn | DropColumn | RenameColumn)
+        and sender.role == "storage"
+    ):
         is_allowed = False
     return told if is_allowed else REFUSED
 

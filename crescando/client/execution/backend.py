@@ -10,7 +10,7 @@ from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.protocol.pins import PinAnswer, PinId, PinQuestion
 from crescando.protocol.requests import Explanation, LoadBegin, Request
-from crescando.schema import TableSchema
+from crescando.schema import ColumnDef, TableSchema
 from crescando.types import LoadId, ProcessId
 
 
@@ -106,6 +106,18 @@ class Backend(Protocol):
 
     def drop_table(self, name: str) -> Future[None]:
         """Order a table's removal."""
+        ...
+
+    def add_column(self, table: str, column: ColumnDef) -> Future[None]:
+        """Add a column; done when the change is stable and `catalog` is refreshed."""
+        ...
+
+    def drop_column(self, table: str, column: str) -> Future[None]:
+        """Drop a column; as `add_column`."""
+        ...
+
+    def rename_column(self, table: str, old: str, new: str) -> Future[None]:
+        """Rename a column; as `add_column`."""
         ...
 
     def catalog(self) -> Mapping[str, TableSchema]:

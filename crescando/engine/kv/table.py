@@ -173,7 +173,7 @@ class KvTable:
         self._key_ids = tuple(schema.column(name).id for name in schema.primary_key)
         self._key_places = tuple(self._places[column_id] for column_id in self._key_ids)
         self._by_position = carries_positions(schema)
-        self._partition_id = schema.column(schema.partition_key).id
+        self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else None
 
     def alter(self, schema: TableSchema) -> None:
         """Take the table's next schema: new columns are NULL, missing ones are forgotten."""
@@ -351,7 +351,7 @@ class KvTable:
         """Say why no state of the table could accept a row, if so."""
         fitted = ((self.schema.columns[self._places[i]], values[self._places[i]]) for i in given)
         causes = [fit(column, value, column.type) for column, value in fitted]
-        if is_nan(values[self._places[self._partition_id]]):
+        if self._partition is not None and is_nan(values[self._partition]):
             causes.append(Cause.NAN_KEY)
         return smallest_cause(causes)
 

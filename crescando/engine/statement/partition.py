@@ -82,7 +82,7 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
 
 def carries_positions(schema: TableSchema) -> bool:
     """Whether clients compute positions, so that they must be sent and stored with the rows."""
-    return isinstance(schema.partition, CustomPartition)
+    return not schema.partition_key or isinstance(schema.partition, CustomPartition)
 
 
 def with_positions(schema: TableSchema, columns: tuple[Column, ...], positions: U64) -> tuple[Column, ...]:
@@ -108,8 +108,7 @@ def _number_positions(partition: HashPartition | RangePartition, kind: DataType,
 
 def placing(schema: TableSchema) -> Placing | None:
     """Give how a table's rows are placed, or None if that takes longer than looking it up."""
-    key = schema.column(schema.partition_key)
-    if key.type.is_textual or isinstance(schema.partition, CustomPartition):
+    if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
     return Placing(key.id, partial(_number_positions, schema.partition, key.type))
 

@@ -52,7 +52,7 @@ def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, .
         predicate that no row can satisfy touches one position, so that
         somebody answers.
     """
-    found = _FULL if where is None else _touched(schema, where, parameters)
+    found = _FULL if where is None or not schema.partition_key else _touched(schema, where, parameters)
     return merge_neighbours(found) if found else (KeyRange(0, 0),)
 
 

@@ -149,6 +149,9 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
         The maximum row count (INT64) of a read with projections.
     returning : tuple of Returned
         Output columns of a write.
+    names : int
+        When the statement is valid under another schema version: 0 if its column ids still exist, -1 never,
+        and otherwise if the names of its columns still have this digest. Set by ``validate.with_names``.
     """
 
     kind: Kind
@@ -163,6 +166,7 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     order: tuple[Sort, ...] = ()
     limit: Parameter | None = None
     returning: tuple[Returned, ...] = ()
+    names: int = 0
 
     @property
     def is_grouped(self) -> bool:

@@ -38,6 +38,7 @@ from crescando.routing.control import (
     Pin,
     PublishLoad,
     Ready,
+    RenameColumn,
     SealLoad,
     Suspect,
     Sync,
@@ -536,7 +537,7 @@ class Rubberband:
                 membership = membership.voted(accused, message.sender)
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
-            case CreateTable() | DropTable() | AddColumn() | DropColumn():
+            case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
                 catalog = self.catalog.after(body)
                 loads = self.loads.without_tables(catalog.tables)
                 return self._sharing(replace(self, catalog=catalog, loads=loads)), frozenset()

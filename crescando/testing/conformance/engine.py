@@ -109,7 +109,7 @@ class _Lockstep:
         self._read_all()
 
     def _alter(self, table: int) -> None:
-        for schema in self._workload.alter(table):
+        for schema in (*self._workload.alter(table), *self._workload.rename(table)):
             self._call("alter_table", schema)
 
     def execution(self) -> None:

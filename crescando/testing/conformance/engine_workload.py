@@ -27,6 +27,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Sort,
 )
+from crescando.engine.validate import with_names
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import ProcessId, Scope
 
@@ -53,6 +54,11 @@ def select_all(schema: TableSchema) -> Shape:
     return Shape(Kind.READ, schema.id, schema.version, projections=outputs)
 
 
+def _values(column: ColumnDef) -> Sequence[Any]:
+    # The first two columns may have swapped names.
+    return _COLUMNS[[*_COLUMNS][column.id] if column.id < 2 else column.name][1]
+
+
 class Workload:
     """Draws operations in ascending log position. Table 1 has a primary key and table 2 has none."""
 
@@ -73,11 +79,20 @@ class Workload:
         self.schemas[table] = replace(schema, columns=(*columns, added), version=schema.version + 2)
         return [replace(schema, columns=tuple(columns), version=schema.version + 1), self.schemas[table]]
 
+    def rename(self, table: int) -> list[TableSchema]:
+        """Return three schema versions that swap the names of the key and the next column."""
+        key, other = self.schemas[table].column_names[:2]
+        versions = []
+        for old, new in ((key, "spare"), (other, key), ("spare", other)):
+            schema = self.schemas[table]
+            self.schemas[table] = replace(schema.renamed(old, new), version=schema.version + 1)
+            versions.append(self.schemas[table])
+        return versions
+
     def rows(self, columns: Sequence[ColumnDef], n: int) -> tuple[Column, ...]:
         """Draw `n` rows."""
         return tuple(
-            to_column(as_value(self._random.choices(_COLUMNS[each.name][1], k=n), each.type))
-            for each in columns
+            to_column(as_value(self._random.choices(_values(each), k=n), each.type)) for each in columns
         )
 
     def operation(self, shape: Shape, parameters: tuple[Any, ...], scope: Scope) -> Operation:
@@ -98,7 +113,8 @@ class Workload:
         for schema in self.schemas.values():
             statements = [*self._writes(schema), *self._reads(schema)]
             self._random.shuffle(statements)
-            for statement in statements:
+            for shape, parameters in statements:
+                statement = with_names(shape, schema), parameters
                 entries.append(self.operation(*statement, self._random.choice((arcs, arcs[:1], arcs[-1:]))))
             entries += self._transaction(schema, arcs)
             entries.append(self._lookups(schema, arcs))

@@ -23,6 +23,7 @@ from crescando.routing.control import (
     MessageId,
     Pin,
     Ready,
+    RenameColumn,
     Suspect,
     Trust,
     encode_message,
@@ -95,7 +96,10 @@ def _draw_body(rng: random.Random, config: Config, sender: ProcessId) -> ConfigM
         case 5:
             return Leave(sender if rng.random() < 0.8 else rng.choice(everyone))
         case 6:
-            return AddColumn(name, ColumnDef(f"x{rng.randrange(3)}", DataType.DATE))
+            column = f"x{rng.randrange(3)}"
+            if rng.random() < 0.4:
+                return RenameColumn(name, rng.choice(("k", "v", "x0")), column)
+            return AddColumn(name, ColumnDef(column, DataType.DATE))
         case 7:
             columns = (DropTable(name), DropColumn(name, rng.choice(("k", "x0", "x1"))))
             return columns[rng.randrange(2)]

@@ -27,7 +27,15 @@ from crescando.roles.client.tracking.records import Completion, one_by_one
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.core import Storage
 from crescando.routing.batch import Message
-from crescando.routing.control import AddColumn, CreateTable, DropTable, Suspect, encode_message
+from crescando.routing.control import (
+    AddColumn,
+    CreateTable,
+    DropColumn,
+    DropTable,
+    RenameColumn,
+    Suspect,
+    encode_message,
+)
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import decode_message
@@ -238,7 +246,10 @@ class SimulatedCluster(World):
             columns = (ColumnDef("a", DataType.INT64, nullable=False),)
             return CreateTable(TableSchema(name, columns, partition_key="a"))
         if roll < 0.75:
-            return AddColumn(name, ColumnDef(f"c{script.rng.randrange(3)}", DataType.STRING))
+            column = f"c{script.rng.randrange(3)}"
+            if roll < 0.62:
+                return AddColumn(name, ColumnDef(column, DataType.STRING))
+            return RenameColumn(name, "a", column) if roll < 0.7 else DropColumn(name, column)
         return DropTable(name)
 
     def after_turn(self, core: ProcessCore) -> None:

@@ -14,6 +14,7 @@ from crescando.routing.rubberband import (
     DropTable,
     Join,
     Leave,
+    RenameColumn,
     Suspect,
     Trust,
     decode_message,
@@ -36,6 +37,7 @@ EVERY_KIND: tuple[ConfigMessage, ...] = (
     DropTable("t"),
     AddColumn("t", ColumnDef("x", DataType.FLOAT32)),
     DropColumn("t", "x"),
+    RenameColumn("t", "x", "y"),
 )
 
 

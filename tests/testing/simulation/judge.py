@@ -11,6 +11,7 @@ from crescando.routing.rubberband import (
     CreateTable,
     DropColumn,
     DropTable,
+    RenameColumn,
     Rubberband,
     decode_message,
 )
@@ -71,6 +72,8 @@ class TwinJudge:
                 old = tables[name]
                 kept = tuple(c for c in old.columns if isinstance(c, ColumnDef) and c.name != gone)
                 tables[name] = replace_id(replace_columns(old, kept), old.id)
+            case RenameColumn(name, before, after):
+                tables[name] = tables[name].renamed(before, after)
         return World(replace(view, tables=tuple(tables.values())), made)
 
 

@@ -13,6 +13,7 @@ from crescando.engine.scan.engine import ScanEngine
 from crescando.protocol import codec as wire
 from crescando.protocol.migration import AskCopies, CopiesTold, CopyUnknown
 from crescando.roles.limits import StorageLimits
+from crescando.routing.control import RenameColumn
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.rubberband import (
     AddColumn,
@@ -110,6 +111,8 @@ def walk(seed: int, *, deaths: float = 0.0, **options: Any) -> None:
                 else AddColumn("accounts", ColumnDef(name, DataType.STRING))
             )
             world.order_config(ADMIN, body)
+            key = world.config.table("accounts").partition_key
+            world.order_config(ADMIN, RenameColumn("accounts", key, key + "k"))
         elif what > 1.0 - deaths:
             die(rng, world)
         for _ in range(rng.randrange(1, 4)):
