@@ -34,6 +34,9 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     in Python, a masked entry in NumPy, a missing value in pandas and null in Arrow; NaN stays NaN. A
     ``timestamp`` is returned in UTC, and a ``timestamp_ntz`` without a time zone.
 
+    An SQL query can repeat a column name. `dicts`, `to_numpy` and `to_polars` then number the repetitions:
+    ``id``, ``id_1``.
+
     Attributes
     ----------
     position : Position
@@ -94,7 +97,8 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
 
     def dicts(self) -> list[dict[str, Any]]:
         """Return the rows as dicts keyed by column name."""
-        return [dict(zip(self.names, row, strict=True)) for row in self.rows()]
+        names = _unique(self.names)
+        return [dict(zip(names, row, strict=True)) for row in self.rows()]
 
     def to_numpy(self) -> dict[str, NDArray[Any]]:
         """Return the columns as one-dimensional arrays that the caller owns.
@@ -106,7 +110,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
             ``datetime64[D]`` and timestamps ``datetime64[us]`` (UTC). A column that contains NULL is a
             masked array.
         """
-        return {name: _numpy(column) for name, column in zip(self.names, self._columns, strict=True)}
+        return dict(zip(_unique(self.names), map(_numpy, self._columns), strict=True))
 
     def to_pandas(self) -> Any:
         """Return a pandas DataFrame.
@@ -141,7 +145,7 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
         """
         import polars as pl
 
-        return pl.from_arrow(self.to_arrow())
+        return pl.from_arrow(self.to_arrow().rename_columns(list(_unique(self.names))))
 
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.to_arrow().__arrow_c_stream__(requested_schema)
@@ -175,6 +179,22 @@ class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):
     def _summary(self) -> str:
         upto = f" to {self.latest}" if self.latest != self.position else ""
         return f"{counted(len(self), 'row')} at position {self.position}{upto}"
+
+
+def _unique(names: Sequence[str]) -> Sequence[str]:
+    taken = set(names)
+    if len(taken) == len(names):
+        return names
+    unique, numbers = [], dict[str, int]()
+    for name in names:
+        free = name
+        while name in numbers and free in taken:
+            numbers[name] += 1
+            free = f"{name}_{numbers[name]}"
+        numbers.setdefault(name, 0)
+        taken.add(free)
+        unique.append(free)
+    return unique
 
 
 def _html_row(tag: str, values: Sequence[object]) -> str:

@@ -94,8 +94,12 @@ def _record(line: int, lines: list[str]) -> Record | None:
 
 def is_right(query: Query, rows: Sequence[tuple[Any, ...]]) -> bool:
     """Say whether rows are what a query expects."""
+    if any(len(row) != len(query.types) for row in rows):
+        return False
     found = written(query, rows)
     expected = list(query.expected)
+    if "group_concat" in query.sql:  # Its order is unspecified, in SQLite too.
+        return [sorted(each.split(",")) for each in found] == [sorted(each.split(",")) for each in expected]
     if len(expected) == 1 and " values hashing to " in expected[0]:
         return expected[0] == hashed(found)
     return found == expected

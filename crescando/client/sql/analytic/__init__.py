@@ -1,0 +1,12 @@
+"""Queries that a scan cannot answer: joins, subqueries, windows and set operations, run in DuckDB.
+
+Start with `query`. `compiler`, `scalars` and `terms` turn a parse tree into DuckDB's SQL; `scope` resolves
+names and `pushdown` selects the filters for storage. `extracts` reads the tables and `database` runs the
+query. The generated SQL contains none of the user's names or strings.
+"""
+
+from crescando.client.sql.analytic.cancellation import Cancellation
+from crescando.client.sql.analytic.query import AnalyticQuery
+from crescando.client.sql.analytic.scalars import FUNCTIONS
+
+__all__ = ["FUNCTIONS", "AnalyticQuery", "Cancellation"]

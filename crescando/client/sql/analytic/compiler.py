@@ -1,0 +1,423 @@
+"""Compiles a query's clauses into DuckDB's SQL, by an allow-list.
+
+All names are generated: ``t0`` is an extract, ``r1`` a relation and ``c2`` a column.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Mapping, Sequence
+from functools import partial
+from itertools import count
+from typing import Any, NamedTuple
+
+from crescando.client.sql.parsing import Parsed
+from crescando.client.sql.translate import find_table, name_of, only, output_name
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.parameters import UNBOUND, Value
+from crescando.client.expressions.translate import Node
+from crescando.client.sql.analytic.cancellation import Cancellation
+from crescando.client.sql.analytic.extracts import Extract
+from crescando.client.sql.analytic.pushdown import Pushdown, Scan
+from crescando.client.sql.analytic.scalars import Context, Scalars, shared_type
+from crescando.client.sql.analytic.scope import Field, Query, Scope, Source, find_field
+from crescando.client.sql.analytic.terms import Callback, bounded
+from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.schema import COLUMNS_MAX, DataType
+
+_SET_OPERATIONS = ("union", "intersect", "except")
+_TAIL = ("order", "limit", "offset")
+_GROUPINGS = {"rollup": "ROLLUP", "cube": "CUBE", "groupingsets": "GROUPING SETS", "tuple": ""}
+_ROWS_MAX = 1 << 62
+"""DuckDB's largest LIMIT."""
+
+
+class Program(NamedTuple):
+    """A compiled statement."""
+
+    sql: str
+    fields: Sequence[Field]
+    parameters: dict[str, Any]
+    callbacks: set[Callback]
+    extracts: list[Extract]
+    inputs: list[list[str]]
+    """The generated names of each extract's columns."""
+    names: list[str]
+    """The user's name for each generated column, for error messages."""
+
+
+class Compiler:
+    """Compiles one statement for one catalog and one set of parameter values."""
+
+    def __init__(
+        self, parsed: Parsed, catalog: Catalog, values: Mapping[int | str, Value], cancellation: Cancellation
+    ) -> None:
+        self._parsed = parsed
+        self._catalog = catalog
+        self._cancellation = cancellation
+        self._context = Context(values, Pushdown(values), self._query)
+        self._only = partial(only, parsed)
+        self._relations = (f"r{n}" for n in count())
+        self._names: list[str] = []
+        self._stored: dict[str, dict[str, str]] = {}
+        """The generated column names of each table."""
+
+    def program(self, node: Node) -> Program:
+        """Compile a query, or raise `StatementError`."""
+        try:
+            sql, fields = self._query(node, Scope(self._parsed))
+        except RecursionError:
+            raise self._parsed.error(node, "the query is nested too deeply; simplify it") from None
+        bindings, extracts = self._context.bindings, self._context.pushdown.extracts()
+        parameters = {name: bindings.values[name] for name in re.findall(r"\$(p\d+)", sql)}
+        inputs = [[self._stored[each.schema.name][name] for name in each.columns] for each in extracts]
+        return Program(sql, fields, parameters, bindings.callbacks, extracts, inputs, self._names)
+
+    def _column(self, name: str) -> str:
+        self._names.append(name)
+        return f"c{len(self._names) - 1}"
+
+    # Queries.
+    def _query(self, node: Node, scope: Scope, *handled: str) -> Query:
+        """Compile a query. The caller takes care of the arguments `handled`."""
+        self._cancellation.check()
+        ctes, scope = self._with(node.args.get("with_"), scope)
+        allowed = (*handled, "with_", *_TAIL)
+        if node.key == "select":
+            clauses = ("expressions", "distinct", "from_", "joins", "where", "group", "having", "qualify")
+            self._only(node, *allowed, *clauses, "windows")
+            query = self._select(node, scope)
+        elif node.key in _SET_OPERATIONS:
+            self._only(node, *allowed, "this", "expression", "distinct")
+            query = self._set_operation(node, scope)
+        elif node.key == "values":
+            self._only(node, *allowed, "expressions")
+            query = self._values(node, scope)
+        elif node.key in ("subquery", "paren"):
+            self._only(node, *allowed, "this")
+            query = self._query(node.this, scope)
+        elif node.key in ("insert", "update", "delete"):
+            raise self._parsed.error(node, f"{node.key.upper()} is not supported inside another statement")
+        else:
+            raise self._parsed.error(node, "expected a query")
+        if node.key != "select" and (ctes or any(map(node.args.get, _TAIL))):
+            inner = scope.over(self._aliased(f"({query.sql})", query.fields, None))
+            inner.outputs += inner.source.fields
+            tail = self._tail(node, Scalars(self._context, inner))
+            query = Query(f"SELECT * FROM {inner.source.sql}{tail}", query.fields)
+        return Query(bounded(ctes + query.sql), query.fields)
+
+    def _with(self, node: Node, outer: Scope) -> tuple[str, Scope]:
+        if not node:
+            return "", outer
+        self._only(node, "expressions", "recursive")
+        ctes: dict[str, Query] = {}
+        scope, definitions = Scope(self._parsed, outer, ctes=ctes), []
+        for cte in node.expressions:
+            self._only(cte, "this", "alias", "materialized")
+            if cte.alias in ctes:
+                raise self._parsed.error(cte, f"the WITH query {cte.alias!r} is defined twice")
+            relation, body = next(self._relations), cte.this
+            tables = (each for each in body.walk() if each.key == "table")
+            if node.args.get("recursive") and any(each.name.lower() == cte.alias.lower() for each in tables):
+                query = self._recursive(cte, relation, scope)
+            else:
+                query = self._query(body, scope)
+                query = Query(f"SELECT * FROM ({query.sql})", query.fields)  # Never a recursive UNION.
+            ctes[cte.alias] = Query(relation, self._renamed(query.fields, cte.args["alias"]))
+            hint = {None: "", True: "MATERIALIZED ", False: "NOT MATERIALIZED "}[cte.args.get("materialized")]
+            definitions.append(f"{relation} AS {hint}({query.sql})")
+        return f"WITH {'RECURSIVE ' if node.args.get('recursive') else ''}{', '.join(definitions)} ", scope
+
+    def _recursive(self, cte: Node, relation: str, scope: Scope) -> Query:
+        """Compile a recursive query, widening its columns until they hold the results of its step."""
+        body = cte.this
+        if body.key != "union":
+            raise self._parsed.error(cte, "a recursive query must have the form: start UNION [ALL] step")
+        self._only(body, "this", "expression", "distinct")
+        start = known = self._query(body.this, scope)
+        while True:
+            itself = Query(relation, self._renamed(known.fields, cte.args["alias"]))
+            step = self._query(body.expression, Scope(self._parsed, scope, ctes={cte.alias: itself}))
+            fields = self._shared(body, [known.fields, step.fields])
+            kinds = [each.type for each in fields]
+            if kinds == [each.type for each in known.fields]:
+                sides = (self._context.projected(each, kinds) for each in (start, step))
+                return Query(_set_operator(body).join(sides), fields)
+            known = Query(relation, fields)
+
+    def _set_operation(self, root: Node, scope: Scope) -> Query:
+        chain = [root]  # Iterative, since a chain may be hundreds long.
+        while chain[0].this.key in _SET_OPERATIONS:
+            chain.insert(0, chain[0].this)
+            self._only(chain[0], "this", "expression", "distinct")
+        queries = [self._query(each, scope) for each in (chain[0].this, *(n.expression for n in chain))]
+        fields = self._shared(root, [each.fields for each in queries])
+        sql, *others = (self._context.projected(each, [f.type for f in fields]) for each in queries)
+        return Query(sql + "".join(_set_operator(n) + s for n, s in zip(chain, others, strict=True)), fields)
+
+    def _values(self, node: Node, scope: Scope) -> Query:
+        scalars = Scalars(self._context, scope.over(Source()))
+        rows = [list(map(scalars.value, row.expressions)) for row in node.expressions]
+        kinds = [each.type for each in self._shared(node, rows)]
+        fields = [Field(f"column{n}", self._column(f"column{n}"), kind) for n, kind in enumerate(kinds, 1)]
+        listed = ", ".join(f"({', '.join(map(self._context.coerced, row, kinds))})" for row in rows)
+        alias = f"{next(self._relations)}({', '.join(each.sql for each in fields)})"
+        return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields)
+
+    def _shared(self, node: Node, rows: Sequence[Sequence[Field]]) -> list[Field]:
+        """Return the columns of the first row, with types that hold those of all rows."""
+        what = node.key.upper()
+        if len(set(map(len, rows))) != 1 or not rows[0]:
+            raise self._parsed.error(node, f"each part of {what} must have the same number of columns")
+        return [Field(each[0].name, each[0].sql, shared_type(each, what)) for each in zip(*rows, strict=True)]
+
+    # The clauses of SELECT.
+    def _select(self, node: Node, outer: Scope) -> Query:
+        args, source = node.args, Source()
+        if args.get("from_"):
+            source = self._joins(self._item(args["from_"].this, outer), args.get("joins") or (), outer)
+        elif args.get("joins"):
+            raise self._parsed.error(args["joins"][0], "JOIN needs a FROM clause")
+        scope = Scope(self._parsed, outer, source, windows=args.get("windows") or ())
+        scalars = Scalars(self._context, scope)
+        for item in node.expressions:
+            scope.outputs += self._outputs(item, scalars)
+            if len(scope.outputs) > COLUMNS_MAX:
+                raise self._parsed.error(item, f"a query can return at most {COLUMNS_MAX} columns")
+        fields = [each._replace(sql=self._column(each.name), origin=None) for each in scope.outputs]
+        sql = "SELECT "
+        if distinct := args.get("distinct"):
+            on = distinct.args["on"].expressions if distinct.args.get("on") else ()
+            keys = ", ".join(self._key(scalars, each) for each in on)
+            sql += f"DISTINCT ON ({keys}) " if keys else "DISTINCT "
+        sql += ", ".join(f"{a.sql} AS {b.sql}" for a, b in zip(scope.outputs, fields, strict=True))
+        sql += source.sql and f" FROM {source.sql}"
+        if args.get("where"):
+            sql += f" WHERE {scalars.condition(args['where'].this, source.scans)}"
+        filters = (args[name] for name in ("having", "qualify") if args.get(name))
+        rest = "".join(f" {each.key.upper()} {scalars.condition(each.this)}" for each in filters)
+        rest += self._tail(node, scalars)
+        if args.get("group"):  # Last, because it depends on the columns that the other clauses use.
+            sql += f" GROUP BY {self._group(args['group'], scalars)}"
+        return Query(sql + rest, fields)
+
+    def _outputs(self, item: Node, scalars: Scalars) -> list[Field]:
+        star = item.this if item.key == "column" else item
+        if star.key != "star":
+            value = scalars.value(item.unalias())
+            is_named = item.key == "column" and value.name.lower() == item.name.lower()
+            return [value if is_named else value._replace(name=output_name(item))]
+        self._only(star)
+        fields = scalars.scope.source.fields if star is item else scalars.scope.table(item)
+        if not fields:
+            raise self._parsed.error(item, "SELECT * needs a FROM clause")
+        select = item.parent
+        if (
+            select.parent
+            and select.parent.key == "exists"
+            and not any(map(select.args.get, ("group", *_TAIL)))
+        ):
+            return [Field("", "TRUE", DataType.BOOL)]  # Its columns need not be fetched.
+        return [each.use() for each in fields]
+
+    def _key(self, scalars: Scalars, node: Node, *, prefers_output: bool = True) -> str:
+        """Compile an item of ORDER BY, GROUP BY or DISTINCT ON, as an output position if it has one."""
+        outputs = scalars.scope.outputs
+        if node.key == "literal" and type(position := scalars.constant(node)) is int:
+            if not 1 <= position <= len(outputs):
+                raise self._parsed.error(node, f"the output position must be from 1 to {len(outputs)}")
+            return str(position)
+        is_name = prefers_output and node.key == "column" and not node.table
+        value = (find_field(self._parsed, node.this, outputs) if is_name else None) or scalars.value(node)
+        return _position(value, outputs)
+
+    def _group(self, node: Node, scalars: Scalars) -> str:
+        def key(item: Node) -> str:
+            if item.key in _GROUPINGS:
+                return f"{_GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
+            return self._key(scalars, item, prefers_output=False)
+
+        lists = ("expressions", "rollup", "cube", "grouping_sets")
+        self._only(node, *lists, "all")
+        if node.args.get("all") is False:
+            raise self._parsed.error(node, "GROUP BY DISTINCT is not supported")
+        keys = [key(item) for name in lists for item in node.args.get(name) or ()]
+        if not keys:
+            return "ALL" if node.args.get("all") else ""
+        if any(each.startswith(("ROLLUP", "CUBE", "GROUPING")) for each in keys):
+            return ", ".join(keys)
+        # A primary key determines the other columns of its table.
+        for _, fields in scalars.scope.source.tables:
+            if origin := fields[0].origin:
+                scan = origin[0]
+                named = zip(scan.schema.column_names, fields, strict=True)
+                used = {
+                    name: _position(each, scalars.scope.outputs) for name, each in named if name in scan.used
+                }
+                if scan.schema.primary_key and all(
+                    used.get(name) in keys for name in scan.schema.primary_key
+                ):
+                    keys += used.values()
+        return ", ".join(dict.fromkeys(keys))
+
+    def _tail(self, node: Node, scalars: Scalars) -> str:
+        order, limit, offset = map(node.args.get, _TAIL)
+        sql = scalars.order(order, partial(self._key, scalars)) if order else ""
+        if order and (limit or offset):  # Pages must not overlap where the keys tie.
+            sql += "".join(f", {n + 1} NULLS FIRST" for n in range(len(scalars.scope.outputs)))
+        for word, clause in (("LIMIT", limit), ("OFFSET", offset)):
+            if clause:
+                sql += f" {word} {self._count(word, clause, scalars)}"
+        return sql
+
+    def _count(self, word: str, clause: Node, scalars: Scalars) -> str:
+        self._only(clause, "expression", "count", "direction", "limit_options")
+        if options := clause.args.get("limit_options"):
+            self._only(options, "rows")
+        node = clause.expression or clause.args.get("count")
+        if node is None:
+            return "1"  # FETCH FIRST ROW ONLY
+        value = scalars.value(node)
+        if not value.type.is_integer or (isinstance(value.constant, int) and value.constant < 0):
+            raise self._parsed.error(node, f"{word} must be a non-negative integer")
+        return str(min(value.constant, _ROWS_MAX)) if isinstance(value.constant, int) else value.sql
+
+    # FROM.
+    def _item(self, node: Node, outer: Scope, lateral: Scope | None = None) -> Source:
+        """Compile one FROM item. `lateral` also sees the items to its left."""
+        alias = node.args.get("alias")
+        if node.key == "lateral":
+            self._only(node, "this", "alias")
+            if node.args.get("cross_apply") is not None:
+                raise self._parsed.error(node, "APPLY is not supported; use LATERAL")
+            query = self._query(node.this, lateral or outer)
+            source = self._aliased(f"LATERAL ({query.sql})", query.fields, alias)
+        elif node.key == "table":
+            self._only(node, "this", "alias", "joins")
+            if node.this.key == "identifier":
+                source = self._table(node.this, alias, outer)
+            elif node.this.key == "values":
+                query = self._query(node.this, outer)
+                source = self._aliased(f"({query.sql})", query.fields, alias)
+            else:
+                source = self._series(node.this, alias, lateral or outer)
+        elif _is_parenthesized_item(node):
+            self._only(node, "this", "joins")
+            source = self._item(node.this, outer, lateral)
+        else:
+            query = self._query(node, outer, "alias", "joins")
+            source = self._aliased(f"({query.sql})", query.fields, alias)
+        if not node.args.get("joins"):
+            return source
+        source = self._joins(source, node.args["joins"], outer)
+        return source._replace(sql=f"({source.sql})")
+
+    def _table(self, identifier: Node, alias: Node, scope: Scope) -> Source:
+        if cte := scope.cte(identifier):
+            return self._aliased(cte.sql, cte.fields, alias, identifier.name)
+        schema = find_table(name_of(self._parsed, identifier), self._catalog)
+        if schema.name not in self._stored:
+            self._stored[schema.name] = {name: self._column(name) for name in schema.column_names}
+        scan, stored = Scan(schema), self._stored[schema.name]
+        fields = [
+            Field(each.name, stored[each.name], each.type, (scan, each.name)) for each in schema.columns
+        ]
+        source = self._aliased(f"t{self._context.pushdown.add(scan)}", fields, alias, schema.name)
+        return source._replace(scans=(scan,))
+
+    def _series(self, node: Node, alias: Node, scope: Scope) -> Source:
+        if node.key != "anonymous" or node.this != "generate_series":
+            what = f"the table function {node.name}()" if node.key == "anonymous" else "this item"
+            raise self._parsed.error(node, f"{what} is not supported in FROM")
+        bounds = list(map(Scalars(self._context, scope.over(Source())).value, node.expressions))
+        if len(bounds) not in (2, 3) or not all(each.type.is_integer for each in bounds):
+            raise TypeMismatchError("generate_series() takes integers: start, stop and optionally step")
+        name = alias.name if alias else node.this
+        field = Field(name, self._column(name), DataType.INT64)
+        source = self._aliased(f"generate_series({', '.join(b.sql for b in bounds)})", [field], alias, name)
+        return source._replace(sql=f"{source.sql}({field.sql})")
+
+    def _aliased(self, sql: str, fields: Sequence[Field], alias: Node, name: str = "") -> Source:
+        relation = next(self._relations)
+        renamed = self._renamed(fields, alias)
+        visible = tuple(each._replace(sql=f"{relation}.{each.sql}", constant=UNBOUND) for each in renamed)
+        return Source(f"{sql} AS {relation}", visible, ((alias.name if alias else name, visible),))
+
+    def _renamed(self, fields: Sequence[Field], alias: Node) -> list[Field]:
+        names = [name_of(self._parsed, each).name for each in alias.columns] if alias else []
+        if len(names) > len(fields):
+            raise self._parsed.error(alias, f"{alias.name!r} has only {counted(len(fields), 'column')}")
+        return [each._replace(name=names[n]) if n < len(names) else each for n, each in enumerate(fields)]
+
+    def _joins(self, left: Source, joins: Sequence[Node], outer: Scope) -> Source:
+        before = Source()  # The items before the last comma, which binds less tightly than JOIN.
+        for join in joins:
+            self._only(join, "this", "on", "using", "side", "kind", "method")
+            right = self._item(join.this, outer, outer.over(before.joined(",", left)))
+            if any(value for name, value in join.args.items() if name != "this"):
+                left = self._join(join, left, right, outer.over(before))
+            else:
+                before, left = before.joined(",", left), right
+        return before.joined(",", left)
+
+    def _join(self, node: Node, left: Source, right: Source, outer: Scope) -> Source:
+        for word in (node.method, node.kind):
+            if word not in ("", "NATURAL", "INNER", "CROSS", node.side and "OUTER"):
+                raise self._parsed.error(node, f"{word} JOIN is not supported")
+        side, on, using = node.side or "INNER", node.args.get("on"), node.args.get("using")
+        n_conditions = sum(map(bool, (on, using, node.method)))
+        if n_conditions > 1 or (node.side and not n_conditions):
+            raise self._parsed.error(node, "the join needs exactly one of ON, USING and NATURAL")
+        both = left.joined(f" {side} JOIN", right)
+        scalars = Scalars(self._context, outer.over(both))
+        # The condition removes no rows from the preserved side of an outer join.
+        filtered = {"INNER": both.scans, "LEFT": right.scans, "RIGHT": left.scans, "FULL": ()}[side]
+        conditions = [scalars.condition(on, filtered)] if on else []
+        merged, fields = [], both.fields
+        for pair in self._join_columns(node, left, right):
+            conditions.append(scalars.equality(pair[0], pair[1], filtered))
+            merged.append(pair[side == "RIGHT"])
+            if side == "FULL":
+                kind = shared_type(pair, "USING")
+                listed = ", ".join(self._context.coerced(each, kind) for each in pair)
+                merged[-1] = Field(pair[0].name, f"coalesce({listed})", kind)
+            fields = tuple(each for each in fields if each not in pair)
+        for scan in {"INNER": (), "FULL": both.scans}.get(side, filtered):
+            scan.is_nullable = True
+        return both._replace(
+            sql=f"{both.sql} ON {' AND '.join(conditions) or 'TRUE'}", fields=(*merged, *fields)
+        )
+
+    def _join_columns(self, node: Node, left: Source, right: Source) -> list[tuple[Field, Field]]:
+        """Return the columns that USING or NATURAL equates."""
+        from sqlglot import exp
+
+        def column(name: Node, source: Source) -> Field:
+            if found := find_field(self._parsed, name, source.fields):
+                return found.use()
+            raise UnknownColumnError(name.name, source.tables[-1][0], tuple(f.name for f in source.fields))
+
+        names = node.args.get("using") or []
+        if node.method:
+            names = [exp.Identifier(this=each.name) for each in left.fields]
+            names = [name for name in names if find_field(self._parsed, name, right.fields)]
+        return [(column(name, left), column(name, right)) for name in names]
+
+
+def _set_operator(node: Node) -> str:
+    return f" {node.key.upper()}{'' if node.args.get('distinct') else ' ALL'} "
+
+
+def _position(value: Field, outputs: Sequence[Field]) -> str:
+    return next((str(n) for n, each in enumerate(outputs, 1) if each.sql == value.sql), value.sql)
+
+
+def _is_parenthesized_item(node: Node) -> bool:
+    """Distinguish ``(a JOIN b)`` from a query in parentheses."""
+    while node.key == "subquery":
+        node = node.this
+        if node.key == "table" or (node.key == "subquery" and (node.alias or node.args.get("joins"))):
+            return True
+    return False

@@ -1,0 +1,108 @@
+"""Runs one query: compiles it, fetches its extracts and passes both to DuckDB."""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Callable
+from concurrent.futures import Future
+from typing import TypeVar
+
+from crescando.client.sql.parsing import Parsed
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import ControlHandle
+from crescando.client.expressions.parameters import bindings
+from crescando.client.expressions.translate import Node
+from crescando.client.futures.waiting import checked_timeout
+from crescando.client.prepared import SCHEMA_ERRORS
+from crescando.client.sql.analytic.cancellation import Cancellation
+from crescando.client.sql.analytic.compiler import Compiler, Program
+from crescando.client.sql.analytic.database import database
+from crescando.client.sql.analytic.extracts import Fetch
+from crescando.errors import DeadlineError
+from crescando.protocol.requests import SchemaChanged
+
+T = TypeVar("T")
+
+
+class AnalyticQuery:
+    """A query for DuckDB: a whole statement, or its `node`.
+
+    It is compiled at each execution, because its types depend on the catalog and the parameters.
+    """
+
+    def __init__(self, parsed: Parsed, node: Node = None) -> None:
+        self._parsed = parsed
+        self._node = parsed.tree if node is None else node
+
+    def run(
+        self, desk: Desk, params: Params, timeout_s: float | None, cancellation: Cancellation | None = None
+    ) -> Answer:
+        """Return the result. A timeout, `cancellation` or `KeyboardInterrupt` stops the query."""
+        desk.check_usable()
+        seconds = checked_timeout(timeout_s, desk.timeout_s)
+        end_s = time.monotonic() + seconds
+        cancellation = cancellation or Cancellation()
+        worker, woken = Cancellation(), threading.Event()
+        outcome: Future[Answer] = Future()
+
+        def execute(program: Program) -> Answer:
+            duck = database()
+            pages = desk.fetch_tables(Fetch(program.extracts, end_s, worker)) if program.extracts else []
+            names = tuple(field.name for field in program.fields)
+            return Answer.of(pages[0][0].position if pages else 0, names, duck.run(program, pages, worker))
+
+        def work() -> None:
+            try:
+                outcome.set_result(self._compiled(desk, params, worker, seconds, execute))
+            except BaseException as error:  # noqa: BLE001  # Raised in the calling thread.
+                outcome.set_exception(error)
+            woken.set()
+
+        # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
+        try:
+            threading.Thread(target=work, name="crescando-query", daemon=True).start()
+            with cancellation.calling(woken.set):
+                if not woken.wait(seconds):
+                    raise DeadlineError(f"the query did not complete within {seconds:g} s and was cancelled")
+            cancellation.check()
+            return outcome.result()
+        finally:
+            worker.cancel()
+
+    def explain(self, desk: Desk, params: Params) -> list[str]:
+        """Describe the extracts and the query that DuckDB would run."""
+
+        def lines(program: Program) -> list[str]:
+            extracts = [f"  t{n}: {extract}" for n, extract in enumerate(program.extracts)]
+            return ["DuckDB over extracts at one log position", *extracts, f"  query: {program.sql}"]
+
+        return self._compiled(desk, params, Cancellation(), desk.timeout_s, lines)
+
+    def _compiled(
+        self,
+        desk: Desk,
+        params: Params,
+        cancellation: Cancellation,
+        seconds: float,
+        use: Callable[[Program], T],
+    ) -> T:
+        """Compile and use the query; start again if a table changes in between."""
+        values = bindings(self._parsed.keys, params)
+
+        def current() -> Catalog:
+            return ControlHandle(desk, desk.backend.refresh_catalog(), dict, "the catalog").result(seconds)
+
+        # Reading would not reveal an added column, which can change what a name or ``*`` means.
+        catalog = current()
+        while True:
+            program = Compiler(self._parsed, catalog, values, cancellation).program(self._node)
+            try:
+                return use(program)
+            except (*SCHEMA_ERRORS, SchemaChanged) as error:
+                known, catalog = catalog, current()
+                if catalog == known and not isinstance(error, SchemaChanged):
+                    raise

@@ -1,0 +1,359 @@
+"""Compiles expressions, including their subqueries, aggregates and window functions.
+
+Each of those becomes a column of a temporary schema. The ordinary translator and binder handle the rest, so
+functions, types and errors are the same as in a single-table statement.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from dataclasses import dataclass, field
+from datetime import datetime
+from typing import Any, cast
+
+from crescando.client.sql.translate import AGGREGATES, StatementTranslator
+
+from crescando.client.binder.bind import Binder
+from crescando.client.data.constant import Constant
+from crescando.client.expressions.exact import compared
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder
+from crescando.client.expressions.interval import UNITS, parts_of, steps_of
+from crescando.client.expressions.parameters import UNBOUND, Value, current_time, settle
+from crescando.client.expressions.translate import Node
+from crescando.client.sql.analytic.pushdown import Pushdown, Scan
+from crescando.client.sql.analytic.scope import Field, Query, Scope, find
+from crescando.client.sql.analytic.terms import Bindings, Writer, bounded, can_fail, converted, sql_type
+from crescando.engine.statement.functions import TEMPORAL, aggregate_type, common_type
+from crescando.engine.statement.shape import Term
+from crescando.errors import TypeMismatchError, UnknownColumnError, counted
+from crescando.schema import ColumnDef, DataType, TableSchema
+
+_BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
+
+_Signature = tuple[int, tuple[DataType | None, ...], DataType | None]
+"""The number of required arguments, the types of all (None: any) and the result (None: as the first)."""
+
+
+def _each(names: str, signature: _Signature) -> dict[str, _Signature]:
+    return dict.fromkeys(names.split(), signature)
+
+
+_WINDOW_FUNCTIONS = {
+    **_each("row_number rank dense_rank", (0, (), _INT)),
+    **_each("percent_rank cume_dist", (0, (), _FLOAT)),
+    **_each("ntile", (1, (_INT,), _INT)),
+    **_each("lag lead", (1, (None, _INT, None), None)),
+    **_each("first_value last_value", (1, (None,), None)),
+    **_each("nth_value", (2, (None, _INT), None)),
+}
+_SIGNATURES = {
+    **_WINDOW_FUNCTIONS,
+    **_each("count", (0, (None,), _INT)),
+    **_each("sum avg min max any_value mode", (1, (None,), None)),
+    **_each("total median stddev stddev_pop stddev_samp variance var_pop var_samp", (1, (_FLOAT,), _FLOAT)),
+    **_each("corr covar_pop covar_samp regr_slope regr_intercept", (2, (_FLOAT, _FLOAT), _FLOAT)),
+    **_each("percentile_cont quantile_cont", (2, (_FLOAT, _FLOAT), _FLOAT)),
+    **_each("percentile_disc quantile_disc", (2, (None, _FLOAT), None)),
+    **_each("arg_min arg_max", (2, (None, None), None)),
+    **_each("bool_and bool_or every", (1, (_BOOL,), _BOOL)),
+    **_each("string_agg group_concat", (1, (_STRING, _STRING), _STRING)),
+    **_each("grouping", (1, (None,) * 31, _INT)),
+}
+_ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
+_RENAMED = {"total": "sum", "every": "bool_and"}
+
+FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
+"""The functions that need DuckDB."""
+
+_QUERIES = ("select", "subquery", "union", "intersect", "except", "values")
+_MODIFIERS = ("window", "filter", "withingroup", "ignorenulls", "respectnulls")
+_OPERATORS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
+_CLOCK = ("current_date", "current_timestamp")
+_INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
+
+
+@dataclass
+class Context:
+    """What all expressions of a statement share."""
+
+    values: Mapping[int | str, Value]
+    pushdown: Pushdown
+    query: Callable[[Node, Scope], Query]
+    bindings: Bindings = field(default_factory=Bindings)
+    now: datetime = field(default_factory=current_time)
+
+    def coerced(self, value: Field, kind: DataType) -> str:
+        """Return the SQL of a value in the type that `shared_type` chose for it."""
+        if value.constant is UNBOUND:
+            return converted(value.sql, value.type, kind)
+        own, stored = _settled(value, kind)
+        return converted(self.bindings.constant(own, stored), own, kind)
+
+    def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
+        """Return a query in parentheses, with its columns coerced to `kinds`."""
+        pairs = list(zip(query.fields, kinds, strict=True))
+        if all(each.type is kind for each, kind in pairs):
+            return f"({query.sql})"
+        items = ", ".join(f"{self.coerced(each, kind)} AS {each.sql}" for each, kind in pairs)
+        return f"(SELECT {items} FROM ({query.sql}))"
+
+
+def shared_type(values: Sequence[Field], what: str) -> DataType:
+    """Return the type that holds all `values`, or raise `TypeMismatchError`."""
+    known = [each for each in values if each.constant is not None] or values
+    near = min(known, key=lambda each: (each.constant is not UNBOUND, each.type is _STRING)).type
+    kinds = [each.type if each.constant is UNBOUND else _settled(each, near)[0] for each in known]
+    if all(kind in TEMPORAL for kind in kinds):
+        return next(k for k in (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ, DataType.DATE) if k in kinds)
+    if (shared := common_type(kinds)) is None:
+        listed = " and ".join(dict.fromkeys(kind.value for kind in kinds))
+        raise TypeMismatchError(f"{what} cannot combine {listed}; cast one of them")
+    return shared
+
+
+def _settled(value: Field, near: DataType) -> tuple[DataType, Any]:
+    constant = cast(Constant, value.constant)
+    return settle(constant if near.is_integer else compared(near, constant), near)
+
+
+class Scalars(StatementTranslator):
+    """Compiles the expressions of one scope."""
+
+    def __init__(self, context: Context, scope: Scope) -> None:
+        super().__init__(scope.parsed)
+        self._context = context
+        self.scope = scope
+        self._leaves: dict[str, Field] = {}
+
+    def value(self, node: Node, *, is_predicate: bool = False) -> Field:
+        """Compile an expression."""
+        return self._bound(self.expression(node), is_predicate=is_predicate)[0]
+
+    def condition(self, node: Node, scans: Sequence[Scan] = ()) -> str:
+        """Compile a predicate that the rows of `scans` must satisfy, and offer it for pushdown."""
+        return self._condition(self.expression(node), scans)
+
+    def equality(self, left: Field, right: Field, scans: Sequence[Scan]) -> str:
+        """Like `condition`, for the equality of two columns."""
+        return self._condition(self._leaf(left) == self._leaf(right), scans)
+
+    def constant(self, node: Node) -> Value:
+        """Return the value of a literal or parameter, and `UNBOUND` for any other expression."""
+        return self._constant(self.expression(node))
+
+    def order(self, node: Node, key: Callable[[Node], str] | None = None) -> str:
+        """Compile an ORDER BY clause."""
+        self._only(node, "this", "expressions")
+        items = []
+        for item in node.expressions:
+            self._only(item, "this", "desc", "nulls_first")
+            sql = key(item.this) if key else self.value(item.this).sql
+            nulls = "FIRST" if item.args.get("nulls_first") else "LAST"
+            items.append(f"{sql}{' DESC' if item.args.get('desc') else ''} NULLS {nulls}")
+        return f" ORDER BY {', '.join(items)}"
+
+    def expression(self, node: Node) -> Expr:
+        """Translate a node, replacing what the binder does not know with a column."""
+        key = node.key
+        if key == "column":
+            try:
+                return self._leaf(self.scope.column(node))
+            except UnknownColumnError:
+                if node.name.lower() not in _CLOCK or node.table or node.this.quoted:
+                    raise
+                return self._clock(node.name.lower())
+        if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
+            return self._leaf(self._call(node))
+        if key in _QUERIES:
+            query = self._subquery(node, 1)
+            return self._leaf(Field("subquery", f"({query.sql})", query.fields[0].type))
+        if key == "exists":
+            self._only(node, "this")
+            sql = self._context.query(node.this, self.scope).sql
+            return self._leaf(Field("EXISTS", f"(EXISTS ({sql}))", _BOOL))
+        if key == "in" and (node.args.get("query") or [each.key for each in node.expressions] == ["values"]):
+            return self._quantified(node.this, "IN", node.args.get("query") or node.expressions[0])
+        if key in _OPERATORS and node.expression.key in ("any", "all"):
+            operator = f"{_OPERATORS[key]} {node.expression.key.upper()}"
+            return self._quantified(node.this, operator, node.expression.this)
+        result = super().expression(node)
+        return self._clock(result.op) if isinstance(result, Call) and result.op in _CLOCK else result
+
+    def _clock(self, name: str) -> Expr:
+        return Literal(self._context.now.date() if name == "current_date" else self._context.now)
+
+    def _leaf(self, value: Field) -> Expr:
+        label = value.name
+        if self._leaves.setdefault(label, value) != value:
+            label = next((name for name, each in self._leaves.items() if each == value), label)
+        while self._leaves.setdefault(label, value) != value:
+            label += f"#{len(self._leaves)}"
+        return ColumnName(label)
+
+    def _leaves_of(self, expression: Expr) -> dict[str, Field]:
+        if isinstance(expression, ColumnName):
+            return {expression.name: self._leaves[expression.name]}
+        return {k: v for child in expression.children() for k, v in self._leaves_of(child).items()}
+
+    def _constant(self, expression: Expr) -> Value:
+        if isinstance(expression, Placeholder):
+            return self._context.values[expression.key]
+        return expression.value if isinstance(expression, Literal) else UNBOUND
+
+    def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[Field, Term]:
+        leaves = self._leaves_of(expression)
+        columns = tuple(ColumnDef(name, each.type, True, n) for n, (name, each) in enumerate(leaves.items()))
+        binder = Binder(TableSchema("query", columns, ""), self._context.values)
+        term = binder.predicate(expression) if is_predicate else binder.projection(expression)
+        if isinstance(expression, ColumnName):
+            return leaves[expression.name], term
+        stored = [slot.stored for slot in binder.slots]
+        sql = Writer(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
+        return Field("expression", sql, term.type, None, self._constant(expression)), term
+
+    def _condition(self, whole: Expr, scans: Sequence[Scan]) -> str:
+        conjuncts = []
+        for expression in whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,):
+            value, term = self._bound(expression, is_predicate=True)
+            origins = {label: each.origin for label, each in self._leaves_of(expression).items()}
+            self._context.pushdown.offer(expression, term, origins, scans)
+            conjuncts.append((can_fail(term), value.sql))
+        # Guards come first; the conjuncts stay separate so that DuckDB finds the join keys.
+        return bounded(" AND ".join(sql for _, sql in sorted(conjuncts, key=lambda pair: pair[0])))
+
+    def _subquery(self, node: Node, width: int) -> Query:
+        query = self._context.query(node, self.scope)
+        if len(query.fields) != width:
+            raise self._refusal(node, f"the subquery must return {counted(width, 'column')}")
+        return query
+
+    def _quantified(self, tested: Node, operator: str, node: Node) -> Expr:
+        """Compile IN, ANY or ALL."""
+        values = list(map(self.value, tested.expressions if tested.key == "tuple" else [tested]))
+        query = self._subquery(node, len(values))
+        left, kinds = [], []
+        for pair in zip(values, query.fields, strict=True):
+            # DuckDB compares exact numbers in a wider type than any of ours.
+            kind = None if all(each.type.is_exact for each in pair) else shared_type(pair, operator)
+            left.append(self._context.coerced(pair[0], kind or pair[0].type))
+            kinds.append(kind or pair[1].type)
+        sql = f"(({', '.join(left)}) {operator} {self._context.projected(query, kinds)})"
+        return self._leaf(Field(operator, sql, _BOOL))
+
+    def _call(self, node: Node) -> Field:
+        """Compile an aggregate or window function with its clauses."""
+        node, nodes, clauses = self._unwrapped(node)
+        name = node.this
+        if name in _WINDOW_FUNCTIONS and "window" not in clauses:
+            raise self._refusal(node, f"the window function {name}() needs an OVER clause")
+        within = clauses["withingroup"].expression if "withingroup" in clauses else None
+        if within and (name not in _ORDERED_SETS or len(within.expressions) != 1):
+            raise self._refusal(within, f"this WITHIN GROUP is not supported for {name}()")
+        if not within and name.startswith("percentile"):
+            raise self._refusal(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
+        args, result = self._arguments(node, [within.expressions[0].this, *nodes] if within else nodes)
+        sql = f"{_RENAMED.get(name, name)}({'DISTINCT ' * ('distinct' in clauses)}"
+        sql += ", ".join(args[1:] if within else args)
+        if "order" in clauses:
+            sql += self.order(clauses["order"])
+        sql += " IGNORE NULLS)" if "ignorenulls" in clauses else ")"
+        if within:
+            sql += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
+        if "filter" in clauses:
+            sql += f" FILTER (WHERE {self.value(clauses['filter'].expression.this, is_predicate=True).sql})"
+        if "window" in clauses:
+            sql += f" OVER ({self._window(clauses['window'])})"
+        if name == "total":
+            sql = f"coalesce({sql}, 0)"
+        return Field(f"{name}()", f"CAST({sql} AS {sql_type(result)})", result)
+
+    def _unwrapped(self, node: Node) -> tuple[Node, list[Node], dict[str, Node]]:
+        """Return a call, its arguments, and the clauses around it or inside its parentheses."""
+        clauses: dict[str, Node] = {}
+        while node.key in _MODIFIERS and node.key not in clauses:
+            clauses[node.key], node = node, node.this
+        if node.key != "anonymous" or node.this not in _SIGNATURES:
+            known = ", ".join(sorted(_SIGNATURES))
+            raise self._refusal(node, f"expected an aggregate or window function: {known}")
+        args = list(node.expressions)
+        while args and args[-1].key in ("order", "ignorenulls", "respectnulls"):
+            last = args.pop()
+            clauses[last.key] = last
+            args += [last.this] if last.this else []
+        if [each.key for each in args] == ["distinct"]:
+            self._only(args[0], "expressions")
+            clauses["distinct"], args = args[0], args[0].expressions
+        elif node.this == "count" and [each.key for each in args] == ["star"]:
+            self._only(args.pop())
+        return node, args, clauses
+
+    def _arguments(self, call: Node, nodes: Sequence[Node]) -> tuple[list[str], DataType]:
+        """Return the SQL of a call's arguments and the type of its result."""
+        name = call.this
+        least, wanted, result = _SIGNATURES[name]
+        if not least <= len(nodes) <= len(wanted):
+            raise self._refusal(call, f"wrong number of arguments for {name}()")
+        values, kinds = [], []
+        for node, kind in zip(nodes, wanted, strict=False):
+            expression = self.expression(node)
+            value = self._bound(expression.cast(kind) if kind is _STRING else expression)[0]
+            if kind and value.constant is not None and common_type([value.type, kind]) is not kind:
+                raise TypeMismatchError(f"{name}() takes {kind.value}, not {value.type.value}; cast it")
+            values.append(value)
+            kinds.append(kind or value.type)
+        if name in ("lag", "lead") and len(values) == 3:
+            kinds[0] = kinds[2] = shared_type(values[::2], f"{name}()")
+        if name in ("sum", "avg"):
+            result = aggregate_type(name, kinds[0])
+        return list(map(self._context.coerced, values, kinds)), result or kinds[0]
+
+    def _window(self, node: Node) -> str:
+        parts: dict[str, Node] = {}
+        windows = self.scope.windows
+        while True:
+            self._only(node, "this", "partition_by", "order", "spec", "alias", "over")
+            if node.args.get("over") not in (None, "OVER"):
+                raise self._refusal(node, f"{node.args['over']} is not supported")
+            for name in ("partition_by", "order", "spec"):
+                if node.args.get(name) and parts.setdefault(name, node.args[name]) is not node.args[name]:
+                    raise self._refusal(node, "a window cannot override a clause of the one that it extends")
+            if not (base := node.args.get("alias")):
+                break
+            n = find(self.parsed, base, ((each.name, n) for n, each in enumerate(windows)))
+            if n is None:
+                raise self._refusal(base, f"there is no window {base.name!r}")
+            node, windows = windows[n], windows[:n]
+        keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
+        order = self.order(parts["order"]) if "order" in parts else ""
+        return (
+            (keys and f"PARTITION BY {keys}")
+            + order
+            + (self._frame(parts["spec"]) if "spec" in parts else "")
+        )
+
+    def _frame(self, spec: Node) -> str:
+        def word(name: str, *allowed: str) -> str:
+            if (found := spec.text(name).upper()) not in allowed:
+                raise self._refusal(spec, f"invalid window frame; expected {' or '.join(allowed)}")
+            return found
+
+        def bound(name: str) -> str:
+            node = spec.args.get(name) or "CURRENT ROW"
+            if node == "CURRENT ROW" and not spec.args.get(f"{name}_side"):
+                return "CURRENT ROW"
+            offset = word(name, "UNBOUNDED") if isinstance(node, str) else self._offset(node)
+            return f"{offset} {word(f'{name}_side', 'PRECEDING', 'FOLLOWING')}"
+
+        sql = f" {word('kind', 'ROWS', 'RANGE', 'GROUPS')} BETWEEN {bound('start')} AND {bound('end')}"
+        if spec.args.get("exclude"):
+            sql += f" EXCLUDE {word('exclude', 'CURRENT ROW', 'GROUP', 'TIES', 'NO OTHERS')}"
+        return sql
+
+    def _offset(self, node: Node) -> str:
+        expression = self.expression(node)
+        parts = []
+        for unit, amount in parts_of(expression):
+            op, factor = UNITS[unit]
+            steps = steps_of(factor, unit, cast(Constant, self._constant(amount)))
+            parts.append(f"{_INTERVALS[op]}({self._context.bindings.constant(_INT, steps)})")
+        return f"({' + '.join(parts) or self._bound(expression)[0].sql})"

@@ -1,0 +1,119 @@
+"""The names that are visible at a point in a query, and the compiled values that they stand for."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from typing import NamedTuple, TypeVar
+
+from crescando.client.sql.parsing import Parsed
+from crescando.client.sql.translate import name_of, only
+
+from crescando.client.expressions.parameters import UNBOUND, Value
+from crescando.client.expressions.translate import Node
+from crescando.client.sql.analytic.pushdown import Origin, Scan
+from crescando.errors import UnknownColumnError
+from crescando.schema import DataType
+
+T = TypeVar("T")
+
+
+class Field(NamedTuple):
+    """A compiled column or expression."""
+
+    name: str
+    sql: str
+    type: DataType
+    origin: Origin | None = None
+    constant: Value = UNBOUND
+    """The value of a bare constant, whose type still adapts to the values that it is combined with."""
+
+    def use(self) -> Field:
+        """Record that the query reads this column."""
+        if self.origin:
+            self.origin[0].used.add(self.origin[1])
+        return self
+
+
+class Query(NamedTuple):
+    """A compiled query. The `sql` of each field is the name of its output column."""
+
+    sql: str
+    fields: Sequence[Field]
+
+
+class Source(NamedTuple):
+    """A compiled FROM item."""
+
+    sql: str = ""
+    fields: tuple[Field, ...] = ()
+    """What ``*`` and unqualified names see."""
+    tables: tuple[tuple[str, tuple[Field, ...]], ...] = ()
+    scans: tuple[Scan, ...] = ()
+
+    def joined(self, word: str, other: Source) -> Source:
+        """Return both items, connected by a comma or a JOIN keyword."""
+        sql = f"{self.sql}{word} {other.sql}" if self.sql else other.sql
+        return Source(sql, self.fields + other.fields, self.tables + other.tables, self.scans + other.scans)
+
+
+def find(parsed: Parsed, identifier: Node, candidates: Iterable[tuple[str, T]]) -> T | None:
+    """Return the candidate with this name: an exact match, or else an unquoted one in any case."""
+    name = name_of(parsed, identifier).name
+    similar = [pair for pair in candidates if pair[0].lower() == name.lower()]
+    found = [pair for pair in similar if pair[0] == name] or ([] if identifier.quoted else similar)
+    if any(pair[1] != found[0][1] for pair in found):
+        raise parsed.error(identifier, f"the name {name!r} is ambiguous; qualify it or use an alias")
+    return found[0][1] if found else None
+
+
+def find_field(parsed: Parsed, identifier: Node, fields: Iterable[Field]) -> Field | None:
+    """Like `find`, for fields."""
+    return find(parsed, identifier, ((each.name, each) for each in fields))
+
+
+@dataclass
+class Scope:
+    """One level of name resolution."""
+
+    parsed: Parsed
+    outer: Scope | None = None
+    source: Source = field(default_factory=Source)
+    ctes: Mapping[str, Query] = field(default_factory=dict)
+    """WITH queries; `sql` is their generated name."""
+    windows: Sequence[Node] = ()
+    outputs: list[Field] = field(default_factory=list)
+
+    def over(self, source: Source) -> Scope:
+        """Return a nested scope that also sees `source`."""
+        return Scope(self.parsed, self, source)
+
+    def _levels(self) -> Iterator[Scope]:
+        level: Scope | None = self
+        while level:
+            yield level
+            level = level.outer
+
+    def cte(self, identifier: Node) -> Query | None:
+        """Return the innermost WITH query of this name."""
+        found = (find(self.parsed, identifier, level.ctes.items()) for level in self._levels())
+        return next(filter(None, found), None)
+
+    def table(self, column: Node) -> Sequence[Field]:
+        """Return the columns of the table that qualifies `column`."""
+        only(self.parsed, column, "this", "table")
+        for level in self._levels():
+            if fields := find(self.parsed, column.args["table"], level.source.tables):
+                return fields
+        raise self.parsed.error(column, f"there is no table or alias {column.table!r} here")
+
+    def column(self, node: Node) -> Field:
+        """Resolve a column: to an input, innermost first, or else to an output of this query."""
+        inputs = [level.source.fields for level in self._levels()]
+        choices = [self.table(node)] if node.table else [*inputs, self.outputs]
+        for fields in choices:
+            if found := find_field(self.parsed, node.this, fields):
+                return found.use()
+        table = node.table or ", ".join(name for name, _ in self.source.tables if name) or "subquery"
+        hint = "if you mean a string, use single quotes" if node.this.quoted else ""
+        raise UnknownColumnError(node.name, table, tuple(f.name for each in choices for f in each), hint)

@@ -1,0 +1,236 @@
+"""Writes typed terms in DuckDB's SQL, with the semantics of the storage engine.
+
+Invariants:
+
+- The SQL of a term has exactly the type `sql_type` of the term's type.
+- Equal terms have equal SQL, which is how DuckDB matches outputs with GROUP BY.
+- An operator without an exact equivalent becomes a `Callback` into the engine's evaluator.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from typing import Any, NamedTuple
+
+from crescando.engine.expressions.python_values import python_value
+from crescando.engine.statement.functions import EXTRACT_FIELDS, TEMPORAL, TRUNC_UNITS
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.errors import StatementError
+from crescando.schema import DataType
+
+SQL_MAX = 4 << 20
+"""Characters of generated SQL. Operators that repeat an operand double it at each level of nesting."""
+
+_LIST_MAX = 32
+"""A longer IN list is one parameter."""
+
+COMPARISONS = frozenset({"=", "<>", "<", "<=", ">", ">="})
+
+_TYPES = {
+    DataType.BOOL: "BOOLEAN",
+    DataType.INT8: "TINYINT",
+    DataType.INT16: "SMALLINT",
+    DataType.INT32: "INTEGER",
+    DataType.INT64: "BIGINT",
+    DataType.FLOAT32: "FLOAT",
+    DataType.FLOAT64: "DOUBLE",
+    DataType.STRING: "VARCHAR",
+    DataType.BYTES: "BLOB",
+    DataType.DATE: "DATE",
+    # Instants are passed as UTC without a zone, so the host's time zone cannot affect them.
+    DataType.TIMESTAMP: "TIMESTAMP",
+    DataType.TIMESTAMP_NTZ: "TIMESTAMP",
+}
+
+_SAME = "length trim ltrim rtrim replace strpos starts_with ends_with contains"
+
+_EQUIVALENTS = {
+    "not": "(NOT {})",
+    "is_null": "({} IS NULL)",
+    "is_unknown": "({} IS NULL)",
+    "is_true": "({} IS TRUE)",
+    "is_false": "({} IS FALSE)",
+    "date_diff": "({} - {})",
+    **{name: f"{name}({{all}})" for name in _SAME.split()},
+    **{f"extract_{name}": f"date_part('{name}', {{}})" for name in EXTRACT_FIELDS if name != "epoch"},
+    **{f"trunc_{name}": f"CAST(date_trunc('{name}', {{}}) AS {{type}})" for name in TRUNC_UNITS},
+}
+
+_INFALLIBLE = {*_EQUIVALENTS, *COMPARISONS, "and", "or", "in", "lower", "upper", "left", "right", "nullif"}
+_INFALLIBLE.remove("replace")
+
+
+class Callback(NamedTuple):
+    """An operator that DuckDB evaluates by calling the storage engine's evaluator."""
+
+    op: str
+    arguments: tuple[DataType, ...]
+    result: DataType
+
+    @property
+    def name(self) -> str:
+        """The name of the function in DuckDB."""
+        return " ".join([self.op, *(kind.value for kind in (*self.arguments, self.result))])
+
+
+def sql_type(kind: DataType) -> str:
+    """Return DuckDB's name for a type."""
+    return _TYPES.get(kind) or kind.value.upper()
+
+
+def converted(sql: str, source: DataType, target: DataType) -> str:
+    """Apply DuckDB's own cast, if the types differ."""
+    return sql if sql_type(source) == sql_type(target) else f"CAST({sql} AS {sql_type(target)})"
+
+
+def bounded(sql: str) -> str:
+    """Return generated SQL; raise `StatementError` if it is too long."""
+    if len(sql) > SQL_MAX:
+        raise StatementError("the query is too complex; move nested expressions into WITH queries")
+    return sql
+
+
+def can_fail(term: Term) -> bool:
+    """Check whether a term might raise an error that depends on the row."""
+    if not isinstance(term, Apply) or _is_constant(term):
+        return False
+    is_safe = (
+        term.op in _INFALLIBLE
+        or (term.op in ("like", "ilike") and len(term.args) == 2)
+        or (term.op == "coalesce" and not term.type.is_decimal)
+        or (term.op == "cast" and term.args[0].type in TEMPORAL)
+    )
+    return not is_safe or any(map(can_fail, term.args))
+
+
+def _is_constant(term: Term) -> bool:
+    return all(map(_is_constant, term.args)) if isinstance(term, Apply) else isinstance(term, Parameter)
+
+
+class Bindings:
+    """The parameters and callbacks that a statement's SQL refers to."""
+
+    def __init__(self) -> None:
+        self.values: dict[str, Any] = {}
+        self.callbacks: set[Callback] = set()
+        self._names: dict[tuple[DataType, str], str] = {}
+
+    def constant(self, kind: DataType, stored: Any) -> str:
+        """Return the SQL for a physical value, or a tuple of them."""
+        if stored is None:
+            return f"CAST(NULL AS {sql_type(kind)})"
+        name = self._names.setdefault((kind, repr(stored)), f"p{len(self._names)}")
+        is_list = isinstance(stored, tuple)
+        self.values[name] = [_bound(kind, each) for each in stored] if is_list else _bound(kind, stored)
+        return f"CAST(${name} AS {sql_type(kind)}{'[]' * is_list})"
+
+
+def _bound(kind: DataType, stored: Any) -> Any:
+    if stored is None or kind.is_textual or kind.is_integer or kind is DataType.BOOL:
+        return stored
+    # As a string, because DuckDB's Python binding gives NaN and the extreme dates special meanings.
+    return str(python_value(DataType.TIMESTAMP_NTZ if kind.is_timestamp else kind, stored))
+
+
+class Writer:
+    """Writes the terms of one binder, given the SQL of its columns and the values of its parameters."""
+
+    def __init__(self, bindings: Bindings, columns: Sequence[str], stored: Sequence[Any]) -> None:
+        self._bindings = bindings
+        self._columns = columns
+        self._stored = stored
+
+    def write(self, term: Term, target: DataType | None = None) -> str:
+        """Return a term's SQL, widened to `target` if given."""
+        if isinstance(term, ColumnRef):
+            sql = self._columns[term.column]
+        elif isinstance(term, Parameter):
+            sql = self._bindings.constant(term.type, self._stored[term.index])
+        else:
+            sql = bounded(self._equivalent(term) or self._callback(term))
+        return converted(sql, term.type, target or term.type)
+
+    def _callback(self, term: Apply) -> str:
+        callback = Callback(term.op, tuple(arg.type for arg in term.args), term.type)
+        self._bindings.callbacks.add(callback)
+        return f'"{callback.name}"({", ".join(map(self.write, term.args))})'
+
+    def _equivalent(self, term: Apply) -> str | None:
+        op, args, kind = term.op, term.args, term.type
+        if op in COMPARISONS:
+            return self._comparison(term)
+        if op in ("+", "-", "*", "%", "div"):
+            return self._arithmetic(term)
+        if op in ("and", "or"):
+            return self._junction(term)
+        if op == "in":
+            return self._membership(term)
+        if op in ("coalesce", "greatest", "least", "abs", "neg"):
+            listed = ", ".join(self.write(arg, kind) for arg in args)
+            return f"(- {listed})" if op == "neg" else f"{op}({listed})"
+        if op == "case":
+            pairs = zip(args[:-1:2], args[1::2], strict=True)
+            branches = " ".join(f"WHEN {self.write(p)} THEN {self.write(x, kind)}" for p, x in pairs)
+            return f"CASE {branches} ELSE {self.write(args[-1], kind)} END"
+        if op == "nullif":
+            is_equal = self.write(Apply("=", args, DataType.BOOL))
+            return f"CASE WHEN {is_equal} THEN NULL ELSE {self.write(args[0])} END"
+        source = args[0].type
+        if op == "cast":
+            is_alike = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
+            return self.write(args[0], kind) if is_alike else None
+        if op in ("like", "concat") and len(args) == 2:
+            return f"({(' LIKE ' if op == 'like' else ' || ').join(map(self.write, args))})"
+        if op not in _EQUIVALENTS or (op == "length" and source is DataType.BYTES):
+            return None
+        written = list(map(self.write, args))
+        if op.endswith("trim") and len(args) == 1:
+            written.append("' '")  # By default DuckDB removes other kinds of space too.
+        return _EQUIVALENTS[op].format(*written, all=", ".join(written), type=sql_type(kind))
+
+    def _arithmetic(self, term: Apply) -> str | None:
+        op, args, kind = term.op, term.args, term.type
+        if kind.is_decimal and op != "%":
+            left, right = (f"CAST({self.write(arg)} AS DECIMAL(38,{arg.type.scale}))" for arg in args)
+            return f"CAST({left} {op} {right} AS {sql_type(kind)})"
+        if not kind.is_integer and all(arg.type.is_exact for arg in args):
+            return None  # DuckDB would divide these decimals as floats.
+        symbol = op if op != "div" else "/" if kind.is_float else "//"
+        return f"({self.write(args[0], kind)} {symbol} {self.write(args[1], kind)})"
+
+    def _comparison(self, term: Apply) -> str:
+        kinds = [arg.type for arg in term.args]
+        target = DataType.FLOAT64 if any(kind.is_float for kind in kinds) else None
+        left, right = (self.write(arg, target) for arg in term.args)
+        plain = f"({left} {term.op} {right})"
+        if target is None or not self._may_round(term.args):
+            return plain
+        # Numbers that are equal as floats may still differ by exact value.
+        exact = self._callback(term)
+        if term.op == "=":
+            return f"({plain} AND {exact})"
+        return f"CASE WHEN {left} = {right} THEN {exact} ELSE {plain} END"
+
+    def _may_round(self, args: Sequence[Term]) -> bool:
+        if any(arg.type.is_decimal for arg in args):
+            return True
+        constants = [self._stored[arg.index] or 0 for arg in args if isinstance(arg, Parameter)]
+        return any(arg.type is DataType.INT64 for arg in args) and all(abs(x) >= 1 << 53 for x in constants)
+
+    def _junction(self, term: Apply) -> str:
+        """Write AND or OR so that a guard protects its neighbours, as in ``a / b > 1 AND b <> 0``."""
+        word = f" {term.op.upper()} "
+        safe = word.join(self.write(arg) for arg in term.args if not can_fail(arg))
+        risky = word.join(self.write(arg) for arg in term.args if can_fail(arg))
+        if not safe or not risky:
+            return f"({safe or risky})"
+        decisive = term.op == "or"
+        return f"CASE WHEN ({safe}) IS {decisive} THEN {decisive} ELSE {safe}{word}{risky} END"
+
+    def _membership(self, term: Apply) -> str:
+        tested, listed = term.args
+        assert isinstance(listed, Parameter)
+        sql, values = self.write(tested, listed.type), self._stored[listed.index]
+        if not 0 < len(values) <= _LIST_MAX:
+            return f"({sql} IN (SELECT unnest({self._bindings.constant(listed.type, values)})))"
+        return f"({sql} IN ({', '.join(self._bindings.constant(listed.type, each) for each in values)}))"
