@@ -11,6 +11,7 @@ from __future__ import annotations
 
 from difflib import get_close_matches
 from typing import Literal
+from unicodedata import combining, east_asian_width
 
 Applied = Literal["yes", "no", "partial", "unknown"]
 
@@ -141,8 +142,66 @@ class PredicateError(StatementError):
         return f"{_shown(self.message)} at position {self.position}: …{excerpt}…"
 
 
+class SqlError(PredicateError):
+    """An SQL statement is malformed. The message shows the line, with a caret at ``position``."""
+
+    def __str__(self) -> str:
+        text, at = self.text, self.position
+        if at is None:
+            return _shown(self.message)
+        before = text[max(text.rfind("\n", 0, at) + 1, at - 61) : at]
+        after = text[at : at + 31].partition("\n")[0].rstrip()
+        number = text.count("\n", 0, at) + 1
+        head = _printable(f"LINE {number}: " + (before if len(before) <= 60 else "…" + before[1:]))
+        tail = _printable(after if len(after) <= 30 else after[:30] + "…")
+        width = sum(1 + (east_asian_width(each) in "WF") for each in head if not combining(each))
+        return f"{_shown(self.message)}\n{head}{tail}\n{' ' * width}^"
+
+
+def _printable(text: str) -> str:
+    return "".join(each if each.isprintable() else " " for each in text)
+
+
+class NotSupportedError(SqlError):
+    """An SQL statement uses a feature that is not supported. The message names it."""
+
+
 class KeyUpdateError(StatementError):
     """An update assigns a column of the partition key or primary key."""
+
+
+class FileError(CrescandoError):
+    """A file cannot be loaded or exported. No table or file changed.
+
+    Parameters
+    ----------
+    problem : str
+        What is wrong, and how to fix it.
+    line : int or None
+        The line on which the row begins, counted from 1; for Parquet, the row number.
+    column : str or None
+        The column's name.
+    path : str
+        The file.
+    unit : str
+        What `line` counts: ``"line"`` or ``"row"``.
+    """
+
+    def __init__(
+        self,
+        problem: str,
+        line: int | None = None,
+        column: str | None = None,
+        path: str = "",
+        unit: str = "line",
+    ) -> None:
+        super().__init__(problem)
+        self.problem, self.line, self.column, self.path, self.unit = problem, line, column, path, unit
+
+    def __str__(self) -> str:
+        parts = self.path, self.line and f"{self.unit} {self.line}", self.column and f"column {self.column!r}"
+        where = ", ".join(part for part in parts if part)
+        return _shown(f"{where}: {self.problem}" if where else self.problem)
 
 
 class OperationError(CrescandoError):
@@ -369,7 +428,7 @@ LOAD_PARTLY = "not everybody who holds a part of it has said that he has all of 
 
 
 class LoadGoneError(OperationError):
-    """The load was aborted, expired or was superseded. None of its rows will be published.
+    """The load was aborted, expired, was superseded or lost a column. None of its rows will be published.
 
     Parameters
     ----------

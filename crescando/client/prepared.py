@@ -69,9 +69,8 @@ class _Origin(msgspec.Struct, frozen=True):
         returning = bind_returning(self.statement.template.returning, self.schema)
         return partial(WriteHandle.of_one, self.desk, self.schema, returning)
 
-    def prepare(self, template: Template, n_constants: int = 0) -> Prepared:
-        constants = tuple(map(constant_key, range(n_constants)))
-        return Prepared(template, self.schema, self.desk.backend.request_bytes_max, constants)
+    def prepare(self, template: Template) -> Prepared:
+        return Prepared(template, self.schema, self.desk.backend.request_bytes_max)
 
     @property
     def schemas(self) -> tuple[TableSchema, ...]:
@@ -86,7 +85,7 @@ class _Origin(msgspec.Struct, frozen=True):
         # The write's handle already holds the names of the returned columns.
         if template.returning != self.statement.template.returning:
             raise StatementError(
-                f"table {name!r} was recreated with different returning columns; nothing was written, retry"
+                f"table {name!r} now has different returning columns; nothing was written, retry"
             )
         return new.prepare(template).request(params), new.statement.finish
 
@@ -305,15 +304,24 @@ def submit_once(
 
 
 def _plan(origin: _Origin, n_found: int = 0, options: tuple[Any, ...] = ()) -> _Cached:
-    """Prepare a call. Statements that differ only in their constants share their plans."""
-    template, desk = origin.statement.template, origin.desk
+    prepared, constants = shared_plan(origin.desk, origin.statement.template, origin.schema, n_found)
+    return _Cached(origin, prepared, constants, options, origin.handle_maker())
+
+
+def shared_plan(
+    desk: Desk, template: Template, schema: TableSchema, n_found: int = 0
+) -> tuple[Prepared, tuple[Value, ...]]:
+    """Return the plans that templates differing only in constants share, and this template's constants."""
     form, constants = form_of(template)
-    key = (id(origin.schema), form)
+    key = (id(schema), form)
     prepared = desk.statements.get(key)
     if prepared is None:
-        prepared = origin.prepare(without_constants(template, n_found), n_found + len(constants))
+        keys = tuple(map(constant_key, range(n_found + len(constants))))
+        prepared = Prepared(
+            without_constants(template, n_found), schema, desk.backend.request_bytes_max, keys
+        )
         desk.remember(key, prepared)
-    return _Cached(origin, prepared, constants, options, origin.handle_maker())
+    return prepared, constants
 
 
 def _request(origin: _Origin, params: Params) -> Request:

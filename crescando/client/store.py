@@ -13,7 +13,9 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
+
+import msgspec
 
 from crescando.client.binder.arguments import Columns, Where
 from crescando.client.binder.template import Params
@@ -43,6 +45,9 @@ from crescando.registry import Choice
 from crescando.schema import Partition, TableSchema
 from crescando.types import LoadId
 
+if TYPE_CHECKING:
+    from crescando.client.sql.executor import Executor
+
 C = TypeVar("C")
 
 CLOSE_TIMEOUT_S = 10.0
@@ -68,6 +73,67 @@ class Session:
         self._desk = Desk(backend, checked_timeout(timeout_s, TIMEOUT_S_DEFAULT))
         backend.timeout_s = self._desk.timeout_s
         self.name = name
+        self._executor: Executor | None = None
+
+    # SQL.
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
+        """Execute one SQL statement and return its result.
+
+        Parameters
+        ----------
+        text : str
+            A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE.
+        params : sequence or mapping
+            Values for ``?`` or ``$1``, or for ``:name``.
+        timeout_s : float, optional
+            Seconds to wait. Defaults to the session's timeout.
+
+        Returns
+        -------
+        Answer, WriteResult or None
+            An `Answer` for a query or EXPLAIN, a `WriteResult` for a write, and None for DDL.
+
+        Raises
+        ------
+        StatementError
+            If the statement is invalid or not supported. Nothing has changed.
+        DeadlineError
+            If the timeout expires. Like KeyboardInterrupt, this cancels a query, but not a write that
+            has been sent.
+        OperationError
+            If execution fails. The error's ``applied`` attribute reports whether it took effect.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE items (id INTEGER PRIMARY KEY, stock INTEGER)")
+        ...     store.sql("INSERT INTO items VALUES (1, 5), (2, 0)").affected
+        ...     store.sql("SELECT id FROM items WHERE stock > ?", (0,)).rows()
+        2
+        [(1,)]
+        """
+        return (self._executor or self._new_executor()).run(text, params, timeout_s)
+
+    def sql_nowait(self, text: str, params: Params = ()) -> Any:
+        """Like `sql`, but return a handle with ``result()``, ``done()`` and ``cancel()`` that can be awaited.
+
+        Later SQL statements of this session see the statement's changes. An invalid statement raises its
+        error either here or from the handle.
+        """
+        return (self._executor or self._new_executor()).submit(text, params)
+
+    def _new_executor(self) -> Executor:
+        from crescando.client.sql.executor import Executor
+
+        self._desk.check_usable()
+        with self._desk.lock:
+            self._executor = self._executor or Executor(self._desk)
+            return self._executor
+
+    def _drain_sql(self, end_s: float) -> None:
+        if self._executor is not None:
+            self._executor.close(max(0.0, end_s - time.monotonic()))
 
     # Tables.
     def table(self, name: str, *, timeout_s: float | None = None) -> Table:
@@ -323,7 +389,7 @@ class Session:
             ticket = LoadTicket(
                 load, table, schema.id, version, job, epoch, write, rule, names, lease_s, is_committed
             )
-            return Load(self._desk, ticket, schema)
+            return Load(self._desk, msgspec.structs.replace(ticket, schema=schema), schema)
 
         future = self._desk.backend.begin_load(begin)
         return ControlHandle(self._desk, future, begun, f"the request to begin a load into table {table!r}")
@@ -383,7 +449,7 @@ class Session:
         if (schema.id, schema.version) != (ticket.table_id, ticket.version):
             # What this session has heard last may be older than the load.
             schema = self.table_nowait(ticket.table).result().schema
-        return schema
+        return ticket.schema if ticket.schema is not None and schema.id == ticket.table_id else schema
 
     # Pinned snapshots.
     def pin(self, *tables: str, lease_s: float = LEASE_S_DEFAULT, timeout_s: float | None = None) -> Pinned:
@@ -477,11 +543,12 @@ class Session:
 
         Closing again, or in a forked child process, has no effect.
         """
-        seconds = checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
+        end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
         if self._desk.is_forked:
             return
+        self._drain_sql(end)
         if self._desk.refuse_new_work():
-            self._desk.backend.close(seconds)
+            self._desk.backend.close(max(0.0, end - time.monotonic()))
             self._desk.unread.close()
 
     @property
@@ -609,6 +676,7 @@ class Store(Session, Generic[C]):
         end = time.monotonic() + checked_timeout(timeout_s, CLOSE_TIMEOUT_S)
         if self._desk.is_forked:
             return
+        self._drain_sql(end)
         with self._making:
             if not self._desk.refuse_new_work():
                 return

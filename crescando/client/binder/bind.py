@@ -126,7 +126,7 @@ class Binder:
         self._schema = schema
         self._values = values
         self._names = schema.column_names
-        self._now: dt.datetime | None = None
+        self._now: Any = values.get(NOW.key)
         self._scale: int | None = None
         """In a decimal context, the largest scale at which floats are read as decimals."""
         self.slots: list[Slot] = []

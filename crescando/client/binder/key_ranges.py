@@ -35,10 +35,14 @@ class Reach:
     def __init__(self, schema: TableSchema, where: Term | None) -> None:
         self._schema = schema
         self._where = where
+        self.everywhere: Ranges = (FULL_RING,)
+        self._point: Parameter | None = None
+        if where is None or not schema.partition_key:
+            return
         self._key = schema.column(schema.partition_key)
-        is_everywhere = where is None or not _names_column(where, self._key.id)
-        self.everywhere: Ranges = (FULL_RING,) if is_everywhere else ()
-        self._point = None if where is None else _point_parameter(where, self._key.id)
+        if _names_column(where, self._key.id):
+            self.everywhere = ()
+        self._point = _point_parameter(where, self._key.id)
         self._position = position_function(schema)
 
     def of_one(self, parameters: tuple[Any, ...]) -> Ranges:

@@ -40,7 +40,7 @@ from crescando.engine.statement.shape import (
     Shape,
     Sort,
 )
-from crescando.engine.validate import validate_shape
+from crescando.engine.validate import validate_shape, with_names
 from crescando.errors import KeyUpdateError, TypeMismatchError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Alike, Isolation, Request
 from crescando.schema import ColumnDef, TableSchema
@@ -177,6 +177,7 @@ def _bind(binder: Binder, template: Template, schema: TableSchema) -> Plan:
         returning=bind_returning(template.returning, schema),
     )
     validate_shape(shape, schema)
+    shape = with_names(shape, schema)
     # A process applies a write to all its rows, so replicas would diverge if a plug-in pruned wrongly.
     prunes = shape.kind is Kind.READ or not carries_positions(schema)
     reach = Reach(schema, where if prunes else None)

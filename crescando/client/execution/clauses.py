@@ -15,14 +15,14 @@ same order.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from crescando.client.binder.bind import Binder
 from crescando.client.data.columns import take
-from crescando.client.expressions.expression import Expr, Ordering
+from crescando.client.expressions.expression import ColumnName, Expr, Ordering
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
@@ -124,7 +124,7 @@ class Clauses:
         StatementError
             As `client.binder.bind.Binder.predicate`.
         """
-        binder = _binder(columns)
+        binder = _binder(columns, {})
         if self._having is not None:
             binder.predicate(self._having)
         for term, _ in self._orderings:
@@ -138,51 +138,62 @@ class Clauses:
         ReadFailedError
             If a clause has no value on some group.
         """
-        if self._having is not None:
-            answer = _Rows(names, columns)
-            held, error = matches(answer.value(self._having, is_predicate=True), answer.n_rows)
-            _refuse_errors(error)
-            columns = [take(column, held.nonzero()[0]) for column in columns]
-        keys: list[tuple[Column, bool]] = []
-        if self._orderings:
-            answer = _Rows(names, columns)
-            for term, is_descending in self._orderings:
-                value = answer.value(term, is_predicate=False)
-                _refuse_errors(value.error)
-                keys.append((to_column(value), is_descending))
+        rows = Rows(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
+        keys = [(rows.computed(term), is_descending) for term, is_descending in self._orderings]
         if keys or self._limit is not None or self._offset:
-            keys.extend((column, False) for column in columns[: self._n_keys])
-        return ordered(columns, keys, self._limit, self._offset)
+            keys.extend((column, False) for column in rows.columns[: self._n_keys])
+        return ordered(rows.columns, keys, self._limit, self._offset)
 
 
-def _refuse_errors(error: np.ndarray | None) -> None:
-    if error is not None and error.any():
-        raise ReadFailedError(f"{Cause(int(error[error > 0].min())).text}, in HAVING or ORDER BY of groups")
+def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Binder:
+    return Binder(TableSchema("answer", tuple(columns), columns[0].name), values)
 
 
-def _binder(columns: Sequence[ColumnDef]) -> Binder:
-    return Binder(TableSchema("answer", tuple(columns), columns[0].name), {})
+class Rows:
+    """Evaluates expressions on the rows of a result; a `ReadFailedError` names `clause`."""
 
-
-class _Rows:
-    """The rows of an answer, as a source of columns (see `engine.expressions.frame`)."""
-
-    def __init__(self, names: Sequence[str], columns: Sequence[Column]) -> None:
+    def __init__(
+        self, names: Sequence[str], columns: Sequence[Column], clause: str, values: Mapping[int | str, Any]
+    ) -> None:
         self.n_rows = len(columns[0])
-        self._values = [from_column(column) for column in columns]
-        self._definitions = [
-            ColumnDef(name, column.type, True, place)
-            for place, (name, column) in enumerate(zip(names, columns, strict=True))
-        ]
+        self.columns = columns
+        self._names, self._clause, self._parameters = names, clause, values
+        self._values: dict[int, Value] = {}
 
     def column(self, column_id: int) -> Value:
+        """Return a column for the evaluator; see `engine.expressions.frame`."""
+        if column_id not in self._values:
+            self._values[column_id] = from_column(self.columns[column_id])
         return self._values[column_id]
 
-    def value(self, expression: Expr, *, is_predicate: bool) -> Value:
-        """Evaluate an expression on every row."""
-        binder = _binder(self._definitions)
+    def where(self, predicate: Expr | None) -> Rows:
+        """Return the rows on which a predicate is true."""
+        if predicate is None:
+            return self
+        held, error = matches(self._value(predicate, is_predicate=True), self.n_rows)
+        self._refuse(error)
+        columns = [take(column, held.nonzero()[0]) for column in self.columns]
+        return Rows(self._names, columns, self._clause, self._parameters)
+
+    def computed(self, expression: Expr) -> Column:
+        """Return an expression's value on every row."""
+        if isinstance(expression, ColumnName) and expression.name in self._names:
+            return self.columns[self._names.index(expression.name)]
+        value = self._value(expression, is_predicate=False)
+        self._refuse(value.error)
+        return to_column(value)
+
+    def _value(self, expression: Expr, *, is_predicate: bool) -> Value:
+        definitions = [
+            ColumnDef(name, self.columns[at].type, True, at) for at, name in enumerate(self._names)
+        ]
+        binder = _binder(definitions, self._parameters)
         term: Term = binder.predicate(expression) if is_predicate else binder.projection(expression)
         constants = Constants([[tuple(slot.stored for slot in binder.slots)]])
         with np.errstate(all="ignore"):
             value = evaluate(term, Frame(self, constants, None, 0, Evaluator()))
         return value.spread(self.n_rows)
+
+    def _refuse(self, error: np.ndarray | None) -> None:
+        if error is not None and error.any():
+            raise ReadFailedError(f"{Cause(int(error[error > 0].min())).text}, in {self._clause}")

@@ -1,10 +1,9 @@
 """Operations on their way: the desk that sends them, and each one's flight.
 
 Rules of the file: sending never blocks; whatever is sent is counted until it
-is answered. An operation whose table changed under it, or was dropped and made
-anew, is prepared again once, against the fresh catalog, and sent again; its
-place in the session's order is then that of the second sending. That is safe,
-since a refused operation has changed nothing. In a forked child every use is refused, since
+is answered. An operation that a schema change has invalidated is rebound against the
+fresh catalog and resent, which gives it a later position in the session's order.
+That is safe, since a refused operation has changed nothing. In a forked child every use is refused, since
 the threads that would answer stayed with the parent.
 
 When a session renews the leases of what it works on: whoever makes progress keeps it.
@@ -20,9 +19,10 @@ import os
 import threading
 import time
 from collections import OrderedDict
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from concurrent.futures import Future
-from contextlib import contextmanager, suppress
+from contextlib import suppress
+from dataclasses import dataclass
 from functools import partial
 from itertools import repeat
 from typing import Any, Protocol, TypeVar
@@ -79,6 +79,21 @@ class Source(Protocol):
         """Return the request for a newer catalog and, for a read, the function that builds its result."""
         ...
 
+
+@dataclass(frozen=True, slots=True)
+class _Rebound:
+    """The `Source` of a resent operation, which may meet a further schema change."""
+
+    origin: Source
+    schemas: Sequence[TableSchema]
+    count: int
+
+    def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, Finish[Any] | None]:
+        return self.origin.rebind(inputs, catalog)
+
+
+RESENDS_MAX = 64
+"""Consecutive schema changes that one operation survives."""
 
 STATEMENTS_MAX = 2048
 """Entries in a session's statement cache; a statement takes one or two."""
@@ -251,6 +266,13 @@ class Desk:
         """Return a handle to the caller; a transaction also records it."""
         return handle
 
+    def fetch_tables(self, fetch: Any) -> Any:
+        """Run a query's `sql.analytic.extracts.Fetch`: read several tables in one consistent state.
+
+        A desk whose ordinary reads already see one state returns ``fetch.by_reads(self)`` instead.
+        """
+        return fetch.at_one_position(self)
+
 
 class Sent(Pending, gc=False, eq=False):
     """The `Flight` of one operation. As a promise, it is the first attempt."""
@@ -259,7 +281,7 @@ class Sent(Pending, gc=False, eq=False):
     source: Any
     inputs: Any
     _desk: Desk
-    _second: Promise[tuple[Pending, Finish[Any] | None]] | None = None
+    _second: Promise[tuple[Sent, Finish[Any] | None]] | None = None
 
     def taken(self) -> Any:
         return self._value
@@ -276,13 +298,13 @@ class Sent(Pending, gc=False, eq=False):
         second = self._second
         if second is None:
             return not _is_refused(self)
-        return second.done() and (second.exception() is not None or second.result()[0].done())
+        return second.done() and (second.exception() is not None or second.result()[0].is_done())
 
     def cancel(self) -> None:
         """Cancel the operation if it is a read."""
         second = self._second
         if second is not None and second.done() and second.exception() is None:
-            self._desk.backend.cancel((self, second.result()[0]))
+            second.result()[0].cancel()
         else:
             self._desk.backend.cancel((self,))
 
@@ -293,10 +315,8 @@ class Sent(Pending, gc=False, eq=False):
         second = self._send_again()
         yield second
         pending, finish = second.result()
-        yield pending
-        with _changed_twice():
-            outcome = pending.result()
-        return outcome if finish is None else Resent(outcome, finish)
+        outcome = yield from pending.outcome_steps()
+        return outcome if finish is None or isinstance(outcome, Resent) else Resent(outcome, finish)
 
     def stable_steps(self) -> Steps[None]:
         yield self.stable
@@ -309,11 +329,9 @@ class Sent(Pending, gc=False, eq=False):
         second = self._send_again()
         yield second
         pending, _ = second.result()
-        yield pending.stable
-        with _changed_twice():
-            pending.stable.result()
+        yield from pending.stable_steps()
 
-    def _send_again(self) -> Promise[tuple[Pending, Finish[Any] | None]]:
+    def _send_again(self) -> Promise[tuple[Sent, Finish[Any] | None]]:
         """Rebind and resend once, in the first thread that sees the refusal."""
         with self._desk.lock:
             if self._second is not None:
@@ -337,8 +355,14 @@ class Sent(Pending, gc=False, eq=False):
             if isinstance(refusal, RefusedError) and is_unchanged:
                 second.set_exception(refusal)
                 return
+            count = source.count if isinstance(source, _Rebound) else 0
+            if count and (is_unchanged or count == RESENDS_MAX):
+                text = f"the table changed twice or more while the operation was in flight: {refusal}; retry"
+                second.set_exception(RefusedError(text))
+                return
             request, finish = source.rebind(inputs, catalog)
-            pending = Pending()
+            schemas = [catalog[schema.name] for schema in source.schemas]
+            pending = Sent(_Rebound(source, schemas, count + 1), inputs, self._desk)
             self._desk.backend.submit(request, pending)
             second.set_result((pending, finish))
         except (StatementError, PluginError) as error:
@@ -353,12 +377,3 @@ _REFUSALS = (SchemaChanged, RefusedError)
 
 def _is_refused(pending: Pending) -> bool:
     return isinstance(pending.exception(), _REFUSALS)
-
-
-@contextmanager
-def _changed_twice() -> Iterator[None]:
-    try:
-        yield
-    except SchemaChanged as error:
-        text = f"the table changed twice while the operation was in flight: {error}"
-        raise RefusedError(text) from error

@@ -21,7 +21,14 @@ from crescando.client.execution.unread import failure
 from crescando.client.futures.eventloop import waits_here
 from crescando.client.futures.waiting import Awaited, Steps, block, checked_timeout, passed, wait, wait_async
 from crescando.engine.statement.shape import Returned
-from crescando.errors import DeadlineError, MemoryFullError, OperationError, RowsRejectedError
+from crescando.errors import (
+    DeadlineError,
+    MemoryFullError,
+    OperationError,
+    RefusedError,
+    RowsRejectedError,
+    StatementError,
+)
 from crescando.protocol.requests import ReadOutcome, WriteOutcome
 from crescando.schema import TableSchema
 
@@ -310,6 +317,9 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         except Exception:  # noqa: BLE001  # A write that failed has no position.
             return None
 
+    def cancel(self) -> None:
+        """Do nothing: a submitted write cannot be cancelled."""
+
     def _result_steps(self) -> Steps[WriteResult]:
         outcomes: list[WriteOutcome] = yield from _all_parts(each.outcome_steps() for each in self._flights)
         return summarise(self._schema, outcomes, self._returning)
@@ -433,16 +443,20 @@ def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
     """Wait for every operation of a write; raise the first error, with the `applied` of the whole."""
     results: list[V] = []
     errors: list[OperationError] = []
+    invalid = None
     for steps in parts:
         try:
             results.append((yield from steps))
         except OperationError as error:
             errors.append(error)
+        except StatementError as error:  # The schema may have changed between two operations.
+            invalid = error
+            errors.append(RefusedError(str(error)))
     if not errors:
         return results
     effects = {each.applied for each in errors} | ({"yes"} if results else set())
     if len(effects) == 1:
-        raise errors[0]
+        raise invalid or errors[0]
     # Other operations may share the error object.
     whole = copy.copy(min(errors, key=lambda each: (each.applied != "unknown", each.applied == "yes")))
     if isinstance(whole, MemoryFullError):

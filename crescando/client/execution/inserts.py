@@ -7,8 +7,9 @@ equal positions in the order given, so that each operation concerns few storage 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from itertools import chain, islice
 from typing import Any
 
 import numpy as np
@@ -33,7 +34,8 @@ from crescando.engine.statement.partition import (
 )
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Row, Shape
-from crescando.errors import TypeMismatchError, UnknownTableError
+from crescando.engine.validate import with_names
+from crescando.errors import StatementError, TypeMismatchError, UnknownTableError
 from crescando.protocol.requests import REQUEST_BYTES_MAX, Request
 from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
@@ -65,15 +67,27 @@ def submit_rows(
         if plan is not None and (request := plan.request(row)) is not None:
             flight = desk.send_one(request, plan.source, request.parameters)
             return desk.hand_out(WriteHandle(desk.home, schema, request.shape.returning, (flight,)))
+    rows, by_position = _peek_positional(rows)
     intake = take_in(schema, rows, fills_missing=kind is Kind.INSERT, nan_is_null=nan_is_null)
     bytes_max = desk.backend.request_bytes_max
-    requests = list(load_requests(kind, schema, intake, returned, bytes_max))
-    source, shape = _Insert(kind, (schema,), intake.definitions, returned), requests[0].shape
+    requests = list(load_requests(kind, schema, intake, returned, bytes_max, by_position=by_position))
+    source, shape = _Insert(kind, (schema,), intake.definitions, returned, by_position), requests[0].shape
     if key is not None and key not in desk.statements and not carries_positions(schema):
         # The column names are now known to be valid.
         desk.remember(key, _RowPlan(source, shape, bytes_max))
     flights = desk.send(requests, [source] * len(requests), [each.parameters for each in requests])
     return desk.hand_out(WriteHandle(desk.home, schema, shape.returning, flights))
+
+
+def _peek_positional(rows: Any) -> tuple[Any, bool]:
+    """Return the input, unconsumed, and whether its rows are tuples or lists without field names."""
+    head = rows
+    if isinstance(rows, Iterator) and not hasattr(rows, "__arrow_c_stream__"):
+        head = list(islice(rows, 1))
+        rows = chain(head, rows)
+    if type(head) not in (list, tuple) or not head:
+        return rows, False
+    return rows, type(head[0]) in (list, tuple) or not isinstance(head[0], (tuple, Mapping))
 
 
 def _single_row(rows: Any) -> Any:
@@ -131,12 +145,37 @@ class _RowPlan:
         return Request(self._shape, Row(self._types, tuple(values)), (KeyRange(at, at),), schema=self._schema)
 
 
+def row_plan(
+    shape: Shape, schema: TableSchema, columns: tuple[ColumnDef, ...], bytes_max: int
+) -> _RowPlan | None:
+    """Return the fast path for single rows, if the table has one. The caller supplies the `Source`."""
+    source = _Insert(shape.kind, (schema,), columns, (), False)
+    return None if carries_positions(schema) else _RowPlan(source, shape, bytes_max)
+
+
+def insert_shape(
+    kind: Kind, schema: TableSchema, columns: tuple[ColumnDef, ...], returning: tuple[ReturnedColumn, ...]
+) -> Shape:
+    """Return the shape of an insert or upsert."""
+    ids = tuple(column.id for column in columns)
+    return Shape(kind, schema.id, schema.version, columns=ids, returning=bind_returning(returning, schema))
+
+
+def place_rows(schema: TableSchema, names: Sequence[str], columns: Sequence[Column]) -> NDArray[np.uint64]:
+    """Return the ring positions of rows; random ones in a table without a partition key."""
+    if not schema.partition_key:
+        return np.random.default_rng().integers(1 << 64, size=len(columns[0]), dtype=np.uint64)
+    return ring_positions(schema, columns[names.index(schema.partition_key)])
+
+
 def load_requests(
     kind: Kind,
     schema: TableSchema,
     intake: Intake,
     returning: tuple[ReturnedColumn, ...] = (),
     bytes_max: int = REQUEST_BYTES_MAX,
+    *,
+    by_position: bool = False,
 ) -> Iterator[Request]:
     """Give the requests that insert or upsert rows; none is longer than `bytes_max`.
 
@@ -145,7 +184,7 @@ def load_requests(
     StatementError
         If a row alone is.
     """
-    shape, positions = _bound(kind, schema, intake, returning)
+    shape, positions = _bound(kind, schema, intake, returning, by_position)
     columns = with_positions(schema, intake.columns, positions)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
     if n_rows <= ROWS_MAX and n_bytes <= bytes_max:
@@ -161,18 +200,13 @@ def load_requests(
 
 
 def _bound(
-    kind: Kind, schema: TableSchema, intake: Intake, returning: tuple[ReturnedColumn, ...]
+    kind: Kind, schema: TableSchema, intake: Intake, returning: tuple[ReturnedColumn, ...], by_position: bool
 ) -> tuple[Shape, NDArray[np.uint64]]:
     """Give the shape that brings rows, and their ring positions."""
-    shape = Shape(
-        kind=kind,
-        table=schema.id,
-        schema_version=schema.version,
-        columns=tuple(definition.id for definition in intake.definitions),
-        returning=bind_returning(returning, schema),
-    )
-    key = intake.columns[[definition.name for definition in intake.definitions].index(schema.partition_key)]
-    return shape, ring_positions(schema, key)
+    shape = insert_shape(kind, schema, intake.definitions, returning)
+    if returning or not by_position:
+        shape = with_names(shape, schema)
+    return shape, place_rows(schema, [definition.name for definition in intake.definitions], intake.columns)
 
 
 def _fitting(
@@ -225,13 +259,25 @@ class _Insert:
     schemas: tuple[TableSchema]
     definitions: tuple[ColumnDef, ...]
     returning: tuple[ReturnedColumn, ...]
+    by_position: bool
 
     def rebind(self, inputs: Any, catalog: Catalog) -> tuple[Request, None]:
         table = self.schemas[0].name
         schema = catalog.get(table)
         if schema is None:
             raise UnknownTableError(table, tuple(catalog))
-        renewed = tuple(schema.column(definition.name) for definition in self.definitions)
+        before = self.schemas[0]
+        is_altered, returned = schema.id == before.id, bind_returning(self.returning, before)
+        is_star = len({each.column.column for each in returned}) == len(before.columns)
+        if is_altered and is_star and schema.column_names != before.column_names:
+            # The write's handle already holds the names of the returned columns.
+            raise StatementError(
+                f"table {table!r} now has different returning columns; nothing was written, retry"
+            )
+        if is_altered and self.by_position and len(schema.columns) >= len(self.definitions):
+            renewed = schema.columns[: len(self.definitions)]
+        else:
+            renewed = tuple(schema.column(definition.name) for definition in self.definitions)
         for old, new in zip(self.definitions, renewed, strict=True):
             if old.type is not new.type:
                 raise TypeMismatchError(
@@ -239,6 +285,6 @@ class _Insert:
                 )
         columns = tuple(inputs)[: len(renewed)]  # A recreated table may have another partitioner.
         intake = Intake(len(columns[0]), renewed, columns)
-        shape, positions = _bound(self.kind, schema, intake, self.returning)
+        shape, positions = _bound(self.kind, schema, intake, self.returning, self.by_position)
         columns = with_positions(schema, columns, positions)
         return Request(shape, columns, ranges_of_positions(positions), schema=schema), None

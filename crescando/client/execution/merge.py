@@ -12,6 +12,8 @@ from dataclasses import dataclass
 from itertools import chain
 from typing import Any, TypeVar
 
+import numpy as np
+
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import unite
 from crescando.client.execution.clauses import Clauses, ordered
@@ -21,6 +23,7 @@ from crescando.engine.statement.shape import Column
 from crescando.errors import InvariantError
 from crescando.protocol.requests import Block, Groups, Piece, ReadAtOnce, ReadOutcome
 from crescando.protocol.result_block import ROWS_TOGETHER
+from crescando.schema import DataType
 
 T = TypeVar("T")
 
@@ -99,12 +102,24 @@ def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
     def finished(outcome: ReadOutcome) -> Answer:
         if isinstance(outcome, Resent):
             return outcome.answer()
-        pages = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
-        n_groups, keys, states = pages[0] if len(pages) == 1 else merge_groups(pages)
-        columns = [*keys, *(finish(each, n_groups) for each in states)]
-        return Answer.of(outcome.position, tuple(names), clauses.apply(names, columns), outcome.latest)
+        columns = clauses.apply(names, merged_groups(outcome))
+        return Answer.of(outcome.position, tuple(names), columns, outcome.latest)
 
     return finished
+
+
+def merged_groups(outcome: ReadOutcome) -> list[Column]:
+    """Return the keys and then the aggregates of a grouped read."""
+    pages = [each.block.partials.of_read(each.index) for each in _groups(outcome)]
+    n_groups, keys, states = pages[0] if len(pages) == 1 else merge_groups(pages)
+    return [*keys, *(finish(each, n_groups) for each in states)]
+
+
+def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:
+    """Like `count_answer`, as a result of one row."""
+    if isinstance(outcome, Resent):
+        return outcome.answer()
+    return Answer(outcome.position, outcome.latest, Piece((), _Count(names, count_answer(outcome)), 0, 1))
 
 
 def count_answer(outcome: ReadOutcome) -> int:
@@ -131,6 +146,24 @@ def _united(pieces: Sequence[Piece]) -> tuple[Column, ...]:
     if len(pieces) == 1:
         return pieces[0].columns
     return tuple(map(unite, zip(*[piece.columns for piece in pieces], strict=True)))
+
+
+class _Count(Block):
+    """One integer, which becomes an array only if its column is requested."""
+
+    __slots__ = ("_count",)
+
+    def __init__(self, names: tuple[str, ...], count: int) -> None:
+        self.names, self._count = names, count
+
+    def __len__(self) -> int:
+        return 1
+
+    def slice(self, start: int, stop: int) -> tuple[Column, ...]:
+        return (Column(DataType.INT64, np.array([self._count][start:stop], np.int64)),)
+
+    def rows(self, start: int, stop: int) -> list[tuple[Any, ...]]:
+        return [(self._count,)] * (stop - start)
 
 
 class _Joined(Block):

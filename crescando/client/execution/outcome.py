@@ -57,6 +57,14 @@ class WriteResult(msgspec.Struct, frozen=True, gc=False):
     positions: tuple[int, ...]
     returned: Answer | None = None
 
+    def rows(self) -> list[tuple[Any, ...]]:
+        """Return the returned rows as tuples; none if the write returns nothing."""
+        return [] if self.returned is None else self.returned.rows()
+
+    def dicts(self) -> list[dict[str, Any]]:
+        """Return the returned rows as dicts keyed by column name."""
+        return [] if self.returned is None else self.returned.dicts()
+
 
 def summarise(
     schema: TableSchema, outcomes: Sequence[WriteOutcome], returning: Sequence[Returned] = ()

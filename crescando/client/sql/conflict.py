@@ -1,0 +1,116 @@
+"""ON CONFLICT DO UPDATE, as updates and an insert in one request.
+
+The updates come first and change the rows that exist; the insert then skips their keys. If a key is proposed
+again, its further updates follow the insert. The result is that of handling the rows one by one.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Sequence
+from dataclasses import replace
+
+from crescando.client.binder.template import Template
+from crescando.client.data.intake import Intake
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, Placeholder
+from crescando.client.expressions.functions import all_of, any_of
+from crescando.client.sql.plans import Binding, Values
+from crescando.client.sql.writes import WriteScope
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import STEPS_MAX
+from crescando.errors import NotSupportedError
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+
+_WIDTHS = (1, 4, 16, 32, 72)
+"""Rows per update. A request has few enough steps only if large inputs handle several rows in each."""
+
+
+class Excluded(ColumnName):
+    """A column of the row that was proposed for insertion."""
+
+    __slots__ = ()
+
+
+class ConflictScope(WriteScope):
+    """Translates the SET and WHERE of DO UPDATE."""
+
+    def qualifiers(self) -> Sequence[str]:
+        """Return the names of the existing and the proposed row."""
+        return (self.label, "excluded")
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        """Return a column of either row."""
+        return ColumnName(name) if qualifier in ("", self.label) else Excluded(name)
+
+
+class ConflictUpdate:
+    """Makes the updates from a template that may contain `Excluded` columns."""
+
+    def __init__(self, desk: Desk, schema: TableSchema, template: Template) -> None:
+        self._desk, self._schema, self._template = desk, schema, template
+        self._used = set(schema.primary_key)
+        self._bindings = {1: self._binding(1)}
+
+    def around(self, inserts: list[Request], intake: Intake, values: Values) -> list[Request]:
+        """Return the inserts of `intake` with the updates before and after them."""
+        columns = {name: [None] * intake.n_rows for name in self._used}
+        for definition, column in zip(intake.definitions, intake.columns, strict=True):
+            if definition.name in columns:
+                columns[definition.name] = python_values(column)
+        rounds: dict[int, list[int]] = {}
+        seen = Counter[object]()
+        for row, key in enumerate(zip(*(columns[name] for name in self._schema.primary_key), strict=True)):
+            rounds.setdefault(seen[key], []).append(row)
+            seen[key] += 1
+        room = STEPS_MAX - len(inserts)
+        width = next((n for n in _WIDTHS if sum(-(-len(rows) // n) for rows in rounds.values()) <= room), 0)
+        if not width:
+            raise NotSupportedError(
+                f"ON CONFLICT DO UPDATE is not supported for a key that occurs {len(rounds):,} times among "
+                f"{intake.n_rows:,} rows; aggregate the rows first, or insert them in parts"
+            )
+        if width not in self._bindings:
+            self._bindings[width] = self._binding(width)
+        before: list[Request] = []
+        after: list[Request] = []
+        for number, rows in rounds.items():
+            for start in range(0, len(rows), width):
+                for place in range(width):
+                    row = rows[min(start + place, len(rows) - 1)]  # Repeating a row changes nothing.
+                    values.update({_key(name, place): column[row] for name, column in columns.items()})
+                (after if number else before).append(self._bindings[width].request(values))
+        return [*before, *inserts, *after]
+
+    def _binding(self, width: int) -> Binding:
+        key, template = self._schema.primary_key, self._template
+        cells = {name: [Placeholder(_key(name, place)) for place in range(width)] for name in key}
+        matches = [all_of(ColumnName(name) == cells[name][place] for name in key) for place in range(width)]
+
+        def bound(term: Expr) -> Expr:
+            if isinstance(term, Excluded):
+                self._used.add(term.name)
+                kind = self._schema.column(term.name).type
+                *others, last = (Placeholder(_key(term.name, place)).cast(kind) for place in range(width))
+                branches = [each for pair in zip(matches, others, strict=False) for each in pair]
+                return Call("case", (*branches, last)) if others else last
+            if isinstance(term, Membership):
+                return Membership(bound(term.term), term.values)
+            return (
+                Call(term.op, tuple(map(bound, term.args)), term.target) if isinstance(term, Call) else term
+            )
+
+        conditions = [ColumnName(name).isin(cells[name]) for name in key if width > 1]
+        if width == 1 or len(key) > 1:
+            conditions.append(any_of(matches))
+        if template.where is not None:
+            conditions.append(bound(template.where))
+        assignments = tuple((name, bound(term)) for name, term in template.assignments)
+        return Binding(
+            self._desk, replace(template, where=all_of(conditions), assignments=assignments), self._schema
+        )
+
+
+def _key(column: str, place: int) -> str:
+    return f"excluded.{column} {place}"

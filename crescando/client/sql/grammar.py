@@ -1,0 +1,126 @@
+"""Syntax rules that sqlglot does not enforce.
+
+Its parser accepts missing operands, stray commas and clauses in any order, and keeps only the last of two
+WHERE clauses in an UPDATE. This pass rejects such statements and bounds their nesting.
+"""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+
+from crescando.client.expressions.lexer import COMPARISONS, NESTING_MAX, Token
+from crescando.client.sql.tokens import syntax_error
+from crescando.errors import SqlError
+
+# fmt: off
+_CLAUSES = (
+    "select", "set", "from", "where", "group", "having", "window", "qualify", "order", "limit", "returning",
+)
+_RANKS = {word: rank for rank, word in enumerate(_CLAUSES)}
+_SET_OPERATORS = frozenset({"union", "intersect", "except"})
+_INFIX = frozenset({
+    *_CLAUSES[1:], *_SET_OPERATORS, *COMPARISONS, ",", "/", "%", "||", "::", ".", "and", "as", "between",
+    "else", "fetch", "ilike", "in", "is", "join", "like", "offset", "on", "or", "then", "using", "when",
+})
+_NEEDS_MORE = _INFIX | {"(", "+", "-", "by", "distinct", "escape", "into", "not", "over", "select"}
+_CANNOT_BEGIN = _INFIX | {")", "", "end", "asc", "desc"}
+_PAIRS = frozenset({
+    ("(", ")"), ("(", "order"), ("(", "where"), ("distinct", "from"), ("distinct", "on"),
+    ("not", "between"), ("not", "ilike"), ("not", "in"), ("not", "like"),
+})
+RESERVED = frozenset({
+    *filter(str.isalpha, _CANNOT_BEGIN), "all", "any", "case", "cast", "collate", "cross", "default",
+    "distinct", "false", "for", "inner", "into", "lateral", "not", "null", "outer", "select", "tablesample",
+    "true", "values", "with",
+}) - {"window"}
+"""Words that are names only in double quotes or after a dot."""
+# fmt: on
+
+
+def unexpected(text: str, token: Token) -> SqlError:
+    """Return a syntax error, with a hint if the token may have been meant as a name."""
+    error = syntax_error(text, token)
+    if token.is_word("order", "group", "end", "desc", "default", "offset", "limit", "values", "set", "cast"):
+        return SqlError(f"{error.message}; if it is a name, put it in double quotes", text, token.start)
+    return error
+
+
+@dataclass(slots=True)
+class _Level:
+    """The state within one pair of parentheses, or one CASE."""
+
+    closer: str
+    rank: int = -1
+    awaited: list[str] = field(default_factory=list)
+    items: list[str] | None = None
+    item_start: int = 0
+
+
+def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
+    """Check a statement, and return the items of each SELECT and RETURNING list by the keyword's offset."""
+    lists: dict[int, list[str]] = {}
+    levels = [_Level("")]
+    before, n_prefixes = "", 0
+    for at, token in enumerate(tokens):
+        word, level = _word(tokens, at), levels[-1]
+        if before in _NEEDS_MORE and word in _CANNOT_BEGIN and (before, word) not in _PAIRS:
+            raise unexpected(text, token)
+        if before in ("asc", "desc") and word in ("asc", "desc"):
+            raise syntax_error(text, token)
+        if before == word == "value":
+            raise syntax_error(text, token, "an operator or comma is missing")
+        is_clause = word in _RANKS and before not in ("distinct", "within")
+        is_closer = word in (")", "end", "")
+        is_break = is_clause or is_closer or word in _SET_OPERATORS or word in (",", "offset", "fetch")
+        if level.awaited and (is_break or word in ("and", "then", "when", "else")):
+            if word == level.awaited[-1]:
+                level.awaited.pop()
+            elif word != "and":
+                raise syntax_error(text, token, f"expected {level.awaited[-1].upper()}")
+        if level.items is not None:
+            if is_break:
+                last = tokens[at - 1]
+                level.items.append(text[level.item_start : last.start + len(last.text)])
+                level.items = level.items if word == "," else None
+            if word == "," or (before == "select" and word in ("all", "distinct")):
+                level.item_start = tokens[at + 1].start
+        if is_clause:
+            if _RANKS[word] <= level.rank:
+                raise syntax_error(text, token, "the clause is repeated or out of order")
+            level.rank = _RANKS[word]
+            if word in ("select", "returning"):
+                level.items = lists[token.start] = []
+                level.item_start = tokens[at + 1].start
+        elif word in _SET_OPERATORS or (before, word) in (("on", "conflict"), ("do", "update")):
+            level.rank, level.items = -1, None
+        elif word in ("between", "when"):
+            level.awaited.append("and" if word == "between" else "then")
+        elif word in ("(", "case"):
+            levels.append(_Level(")" if word == "(" else "end"))
+        elif is_closer and levels.pop().closer != word:
+            raise syntax_error(text, token, level.closer and f"expected {level.closer.upper()}")
+        n_prefixes = n_prefixes + 1 if word in ("not", "+", "-") else 0
+        if len(levels) - 1 + n_prefixes > NESTING_MAX:
+            raise SqlError(f"the statement is nested more than {NESTING_MAX} levels deep", text, token.start)
+        before = word
+    return lists
+
+
+def _word(tokens: list[Token], at: int) -> str:
+    """Return a token's keyword or operator, or else "name" or "value"."""
+    token = tokens[at]
+    if token.kind not in ("word", "operator", "end"):
+        return "name" if token.kind == "quoted" else "value"
+    word, before = token.text.lower(), tokens[at - 1]
+    match word:
+        case "by":
+            is_keyword = before.is_word("group", "order", "partition")
+        case "over":
+            is_keyword = before.text == ")"
+        case "escape":
+            is_keyword = before.kind in ("string", "parameter")
+        case "window":
+            is_keyword = at + 2 < len(tokens) and tokens[at + 2].is_word("as")
+        case _:
+            is_keyword = word != "value" and not (before.text == "." and token.kind == "word")
+    return word if is_keyword else "name"

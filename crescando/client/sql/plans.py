@@ -1,0 +1,152 @@
+"""What all plans share. A plan is a statement resolved for one catalog."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from typing import Any, Self
+
+import numpy as np
+
+from crescando.client.binder.normalize import Uncacheable
+from crescando.client.binder.template import Params, Prepared, Template
+from crescando.client.execution.clauses import Rows
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.merge import Finish
+from crescando.client.expressions.expression import Expr, Literal, Placeholder
+from crescando.client.expressions.parameters import bindings
+from crescando.client.expressions.translate import Node
+from crescando.client.prepared import shared_plan
+from crescando.client.sql.parsing import Parsed, parse
+from crescando.client.sql.running import Run
+from crescando.engine.expressions.python_values import python_values
+from crescando.engine.statement.shape import Column
+from crescando.errors import StatementError
+from crescando.protocol.requests import Explanations, Request
+from crescando.schema import DataType, TableSchema
+
+ONE_ROW = (Column(DataType.BOOL, np.ones(1, np.bool_)),)
+"""The input of expressions that have no table."""
+
+
+@dataclass(frozen=True, slots=True)
+class Context:
+    """What a statement is planned with."""
+
+    desk: Desk
+    parsed: Parsed
+    catalog: Catalog
+
+
+class Values(dict[int | str, Any]):
+    """Checked parameter values by key, and the results of a statement's earlier steps."""
+
+
+class Plan:
+    """A planned statement.
+
+    Attributes
+    ----------
+    is_immediate : bool
+        Whether `submit` is available: the statement needs no result before it can be sent.
+    is_write : bool
+        Whether it changes rows or tables.
+    is_multi_step : bool
+        Whether it reads before it writes or inserts several rows, so that only a transaction around it
+        makes it serializable and all-or-nothing.
+    """
+
+    is_immediate = False
+    is_write = False
+    is_multi_step = False
+
+    def __init__(self, context: Context) -> None:
+        self.catalog = context.catalog
+        self.keys = context.parsed.keys
+
+    def submit(self, desk: Desk, params: Any) -> Any:
+        """Send the statement without blocking and return its handle."""
+        raise NotImplementedError
+
+    def run(self, run: Run, params: Any) -> Any:
+        """Execute the statement and return its result."""
+        run.check()
+        return run.track(self.submit(run.desk, params)).result(run.left_s)
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        """Describe the execution without starting it."""
+        raise NotImplementedError
+
+    def values(self, params: Params | Values) -> Values:
+        """Check the caller's parameters against the statement's."""
+        return params if isinstance(params, Values) else Values(bindings(self.keys, params))
+
+
+class Operation(Plan):
+    """A plan that ends in one request. As its `Source`, it plans again if the table changes in flight."""
+
+    is_immediate = True
+    schema: TableSchema
+
+    def __init__(self, context: Context, node: Node) -> None:
+        super().__init__(context)
+        self._home, self._text = context.desk, context.parsed.text
+        # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
+        self._node = None if node is context.parsed.tree else node
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        """The schema that the plan was made for."""
+        return (self.schema,)
+
+    def replanned(self, catalog: Catalog) -> Self:
+        """Return the plan for another catalog."""
+        parsed = parse(self._text)
+        return type(self)(Context(self._home, parsed, catalog), self._node or parsed.tree)
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
+        """See `Source.rebind`."""
+        raise NotImplementedError
+
+
+class Binding:
+    """Makes the requests of a template. Templates that differ only in constants share their plans."""
+
+    def __init__(self, desk: Desk, template: Template, schema: TableSchema) -> None:
+        self.keys = template.keys()
+        self._written = template, schema, desk.backend.request_bytes_max
+        try:
+            self._prepared, self._constants = shared_plan(desk, template, schema)
+        except (StatementError, Uncacheable):
+            self._prepared, self._constants = Prepared(*self._written), ()
+
+    def request(self, params: Any) -> Request:
+        """Return the request for exactly the template's parameters, or for `Values` that include them."""
+        if type(params) is Values:
+            params = {key: params[key] for key in self.keys}
+        try:
+            return self._prepared.request(params, self._constants)
+        except StatementError:
+            if not self._constants:
+                raise
+        # Bound as written, the error quotes the user's constants instead of placeholders.
+        return Prepared(*self._written).request(params)
+
+
+def constant(expression: Expr, values: Values, clause: str) -> Any:
+    """Evaluate an expression that has no columns."""
+    if isinstance(expression, Literal):
+        return expression.value
+    if isinstance(expression, Placeholder):
+        return values[expression.key]
+    return python_values(Rows([""], ONE_ROW, clause, values).computed(expression))[0]
+
+
+def access_paths(run: Run, request: Request) -> list[str]:
+    """Return each storage process's plan for a request, as indented lines."""
+    return indented(str(Explanations(run.wait(run.desk.backend.explain(request)))).splitlines())
+
+
+def indented(lines: Sequence[str]) -> list[str]:
+    """Nest lines of EXPLAIN one level deeper."""
+    return [f"  {line}" for line in lines]

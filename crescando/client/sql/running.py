@@ -1,0 +1,111 @@
+"""The deadline and cancellation of a running statement, and the handle of one that runs in a worker."""
+
+from __future__ import annotations
+
+import logging
+import time
+from concurrent.futures import Future
+from typing import Any
+
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import ControlHandle, WriteHandle, _checked, _Handle
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ReadCancelledError
+
+_CANCELLED = "the statement was cancelled"
+
+_log = logging.getLogger(__name__)
+
+
+class Run:
+    """One execution of a statement. Any thread may call `cancel`."""
+
+    __slots__ = ("_end_s", "_is_cancelled", "_step", "desk")
+
+    def __init__(self, desk: Desk, timeout_s: float) -> None:
+        self.desk = desk
+        self._end_s = time.monotonic() + timeout_s
+        self._is_cancelled = False
+        self._step: Any = None
+
+    @property
+    def left_s(self) -> float:
+        """The time until the deadline."""
+        return max(0.0, self._end_s - time.monotonic())
+
+    def check(self) -> None:
+        """Raise `ReadCancelledError` if the statement was cancelled; called before each change."""
+        if self._is_cancelled:
+            raise ReadCancelledError(_CANCELLED)
+
+    def track(self, step: Any) -> Any:
+        """Make `cancel` cancel `step`, and return it."""
+        self._step = step
+        if self._is_cancelled:
+            step.cancel()
+        return step
+
+    def cancel(self) -> None:
+        """Cancel the current read and all later steps."""
+        self._is_cancelled = True
+        if self._step is not None:
+            self._step.cancel()
+
+    def wait(self, future: Future[Any]) -> Any:
+        """Return the result of a control request."""
+        return ControlHandle(self.desk, future, lambda result: result, "the statement").result(self.left_s)
+
+    def catalog(self) -> Catalog:
+        """Return the cluster's current catalog."""
+        self.desk.check_usable()
+        catalog: Catalog = self.wait(self.desk.backend.refresh_catalog())
+        return catalog
+
+
+class StatementHandle(_Handle[Any]):
+    """A submitted statement that is not a single operation. Call `result` or await the handle."""
+
+    def __init__(self, run: Run, future: Future[Any]) -> None:
+        # The future yields the result, or the handle of the statement's last step.
+        self._desk, self._run, self._future = run.desk, run, future
+        self._is_read = False
+
+    def __del__(self) -> None:
+        if not self._is_read and not self._desk.is_forked:
+            self._future.add_done_callback(_log_failure)
+
+    def cancel(self) -> None:
+        """Cancel the statement, unless it has completed or its write has been sent."""
+        self._run.cancel()
+        self._future.cancel()
+
+    def done(self) -> bool:
+        future = self._future
+        if not future.done() or future.cancelled() or future.exception() is not None:
+            return future.done()
+        return not isinstance(future.result(), _Handle) or bool(future.result().done())
+
+    def _steps(self) -> Steps[Any]:
+        yield self._future
+        self._is_read = True
+        if self._future.cancelled():
+            raise ReadCancelledError(_CANCELLED)
+        last = self._future.result()
+        if not isinstance(last, _Handle):
+            return last
+        result = yield from last._steps()
+        return _checked(result, True) if isinstance(last, WriteHandle) else result
+
+    def _name(self) -> str:
+        return "the statement"
+
+
+def _log_failure(future: Future[Any]) -> None:
+    error = None if future.cancelled() else future.exception()
+    if error is not None and not isinstance(error, ReadCancelledError):
+        # Messages may quote row values, so only the class is logged.
+        _log.warning(
+            "an SQL statement failed and its result was never read: %s; "
+            "call result() on its handle, or await it, to handle the error",
+            type(error).__name__,
+        )

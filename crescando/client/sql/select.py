@@ -1,0 +1,413 @@
+"""Plans queries. A SELECT on one table becomes one read, which shares scans like a call of the table API.
+
+Storage processes filter, project, group and aggregate. HAVING, expressions over aggregates and the final
+order are evaluated in the client, where the groups are complete.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from concurrent.futures import Future
+from dataclasses import replace
+from functools import partial
+from typing import Any
+
+import numpy as np
+
+from crescando.client.binder.arguments import with_sort_keys
+from crescando.client.binder.template import AggregateCall, Params, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take
+from crescando.client.data.constant import INT64_MAX
+from crescando.client.execution.clauses import Rows, ordered
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import ReadHandle
+from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
+from crescando.client.expressions.expression import (
+    Call,
+    ColumnName,
+    Expr,
+    Literal,
+    Membership,
+    Ordering,
+    Placeholder,
+    call,
+    resolve,
+)
+from crescando.client.expressions.parameters import placeholders
+from crescando.client.expressions.translate import Node
+from crescando.client.sql import analytic
+from crescando.client.sql.plans import (
+    ONE_ROW,
+    Binding,
+    Context,
+    Operation,
+    Plan,
+    Values,
+    access_paths,
+    constant,
+)
+from crescando.client.sql.running import Run, StatementHandle
+from crescando.client.sql.translate import AGGREGATES, Scope, name_of
+from crescando.engine.expressions.values import from_column, sort_keys
+from crescando.engine.statement.shape import Column, Kind
+from crescando.errors import PredicateError
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.types import Position
+
+_AGGREGATE = "aggregate_"
+"""Prefix of the calls that stand for aggregates until `_Groups` replaces them by columns."""
+
+_LIMIT = Placeholder("\0limit")
+
+# fmt: off
+_ANALYTIC = frozenset({
+    "cube", "groupingsets", "join", "lateral", "qualify", "rollup", "select", "subquery", "values", "window",
+    "with", "withingroup",
+})
+# fmt: on
+
+
+def plan_query(context: Context, node: Node) -> Plan:
+    """Plan a query. Its syntax alone selects the path, so a mistake never causes a fallback."""
+    if node.key != "select" or any(_is_analytic(each) for each in node.walk() if each is not node):
+        return _Analytic(context, node)
+    return _Scan(context, node) if node.args.get("from_") else _Constants(context, node)
+
+
+def _is_analytic(node: Node) -> bool:
+    if node.key == "anonymous":
+        return node.this in analytic.FUNCTIONS and node.this not in AGGREGATES
+    if node.key == "distinct":
+        return bool(node.args.get("on")) or node.parent.name in ("sum", "avg")
+    return node.key in _ANALYTIC
+
+
+class _Analytic(Plan):
+    def __init__(self, context: Context, node: Node) -> None:
+        super().__init__(context)
+        self._query = analytic.AnalyticQuery(context.parsed, node)
+
+    def run(self, run: Run, params: Params) -> Answer:
+        return self._query.run(run.desk, params, run.left_s, run.track(analytic.Cancellation()))
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        return self._query.explain(run.desk, params)
+
+
+class _Select(Scope):
+    """The clauses of a SELECT as expressions over its table's columns."""
+
+    def __init__(self, context: Context, node: Node) -> None:
+        args = node.args
+        super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
+        self._only(
+            node, "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
+        )
+        if not node.expressions:
+            raise self._refusal(node, "SELECT needs at least one output column")
+        self.node = node
+        self.is_distinct = bool(args.get("distinct"))
+        self.items: list[tuple[str, Expr]] = []
+        self.items = self.outputs(node.expressions)
+        self.where = self.clause(node, "where")
+        if self.where is not None and _has_aggregate(self.where):
+            raise self._refusal(args["where"], "aggregates are not allowed in WHERE; use HAVING")
+        self.group_by = self._group_by(args["group"]) if args.get("group") else []
+        self.having = self.clause(node, "having")
+        self.order_by: list[Ordering] = []
+        if args.get("order"):
+            self._only(args["order"], "expressions")
+            self.order_by = list(map(self._ordering, args["order"].expressions))
+        self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
+        terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
+        self.is_grouped = bool(self.group_by) or self.having is not None or any(map(_has_aggregate, terms))
+
+    def expression(self, node: Node) -> Expr:
+        function = node.this if node.key == "filter" else node
+        if function.key != "anonymous" or function.this not in AGGREGATES:
+            return super().expression(node)
+        self._only(function, "this", "expressions")
+        name, args = function.this, function.expressions
+        if len(args) == 1 and args[0].key == "distinct":
+            name, args = "count_distinct" if name == "count" else name, args[0].expressions
+        if len(args) != 1:
+            hint = {"min": "; use least() for several", "max": "; use greatest() for several"}.get(name, "")
+            raise self._refusal(node, f"{function.this}() takes one argument{hint}")
+        if args[0].key == "star" and name != "count":
+            raise self._refusal(node, "only count(*) takes *; pass a column")
+        if args[0].key == "star":
+            self._only(args[0])
+        term = Literal(1) if args[0].key == "star" else self.expression(args[0])
+        if function is not node:
+            term = call("case", self.clause(node, "expression"), term, None)
+        if _has_aggregate(term):
+            raise self._refusal(node, "aggregates cannot be nested")
+        return call(_AGGREGATE + name, term)
+
+    def column(self, qualifier: str, identifier: Node) -> Expr:
+        is_column = qualifier or resolve(name_of(self.parsed, identifier), self.names) in self.names
+        aliased = None if is_column else self._output(identifier)
+        return super().column(qualifier, identifier) if aliased is None else aliased
+
+    def _output(self, identifier: Node) -> Expr | None:
+        wanted = resolve(name_of(self.parsed, identifier), [name for name, _ in self.items])
+        terms = {repr(term): term for name, term in self.items if name == wanted}
+        if len(terms) > 1:
+            raise self._refusal(identifier, f"the output name {wanted!r} is ambiguous; use distinct aliases")
+        return next(iter(terms.values()), None)
+
+    def _key(self, node: Node, clause: str) -> Expr:
+        """Translate a grouping or sort key, in which an integer is an output position."""
+        term = self.expression(node)
+        if not node.is_number or not isinstance(term, Literal) or type(term.value) is not int:
+            return term
+        if not 1 <= term.value <= len(self.items):
+            problem = f"{clause} position {term.value} is not an output column; use 1 to {len(self.items)}"
+            raise self._refusal(node, problem)
+        return self.items[term.value - 1][1]
+
+    def _group_by(self, node: Node) -> list[Expr]:
+        self._only(node, "expressions", "all")
+        if node.args.get("all") and not node.expressions:
+            return [term for _, term in self.items if not _has_aggregate(term)]
+        items = [
+            each
+            for item in node.expressions
+            for each in (item.expressions if item.key == "tuple" else [item])
+        ]
+        keys = [self._key(each, "GROUP BY") for each in items]
+        if not keys or any(map(_has_aggregate, keys)):
+            raise self._refusal(node, "GROUP BY takes one or more expressions without aggregates")
+        return keys
+
+    def _ordering(self, node: Node) -> Ordering:
+        self._only(node, "this", "desc", "nulls_first")
+        # Here alone, an output name takes precedence over a column.
+        term = self._output(node.this.this) if node.this.key == "column" and not node.this.table else None
+        term = self._key(node.this, "ORDER BY") if term is None else term
+        return Ordering(term, bool(node.args.get("desc")), bool(node.args.get("nulls_first")))
+
+    def _row_count(self, node: Node | None) -> Expr:
+        if not node:
+            return Literal(None)
+        self._only(node, "expression", "direction", "count", "limit_options")
+        if node.args.get("limit_options"):
+            self._only(node.args["limit_options"], "rows")
+        count = node.args.get("count") or node.expression
+        return Scope(self.parsed, {}, None).expression(count) if count else Literal(1)
+
+
+def _has_aggregate(term: Expr) -> bool:
+    is_aggregate = isinstance(term, Call) and term.op.startswith(_AGGREGATE)
+    return is_aggregate or any(map(_has_aggregate, term.children()))
+
+
+def _bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | None]:
+    """Evaluate OFFSET and LIMIT."""
+    offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
+    for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
+        if count is not None and (type(count) is not int or count < 0):
+            raise PredicateError(f"{clause} must be a non-negative integer or NULL, not {count!r}")
+    return offset or 0, limit
+
+
+class _Groups:
+    """The keys and aggregates that a grouped or DISTINCT query reads, and what the client makes of them."""
+
+    def __init__(self, select: _Select) -> None:
+        self.names = tuple(name for name, _ in select.items)
+        outputs = [term for _, term in select.items]
+        self.keys = {repr(key): key for key in (select.group_by if select.is_grouped else outputs)}
+        self.aggregates: dict[str, AggregateCall] = {}
+        if not select.names:
+            self.keys = {}
+        if select.is_distinct:
+            shown = set(map(repr, outputs))
+            if not all(_depends_on(each.term, shown) for each in select.order_by):
+                problem = "with SELECT DISTINCT, ORDER BY can only use output columns"
+                raise select.parsed.error(select.node.args["order"], problem)
+        self.outputs = [self._lifted(term, select) for term in outputs]
+        self.having = None if select.having is None else self._lifted(select.having, select)
+        self.order = [
+            key for each in select.order_by for key in each.sort_keys(self._lifted(each.term, select))
+        ]
+        self.is_distinct = select.is_distinct and select.is_grouped
+        if not self.keys and not self.aggregates:
+            self.aggregates[""] = AggregateCall("count", None)
+
+    def _lifted(self, term: Expr, select: _Select) -> Expr:
+        """Rewrite an expression over rows as one over groups, whose columns are named by their `repr`."""
+        name = repr(term)
+        if isinstance(term, (Literal, Placeholder)):
+            return term
+        if name in self.keys:
+            return ColumnName(name)
+        if isinstance(term, Membership):
+            return Membership(self._lifted(term.term, select), term.values)
+        if isinstance(term, ColumnName):
+            key = select.schema.primary_key
+            if not key or any(repr(ColumnName(each)) not in self.keys for each in key):
+                uses = (
+                    x for x in select.node.dfs() if x.key == "column" and x.name.lower() == term.name.lower()
+                )
+                problem = f"column {term.name!r} must appear in GROUP BY or be used in an aggregate"
+                raise select.parsed.error(next(uses, select.node), problem)
+            self.keys[name] = term  # The primary key determines it.
+            return ColumnName(name)
+        assert isinstance(term, Call)
+        if not term.op.startswith(_AGGREGATE):
+            return Call(term.op, tuple(self._lifted(arg, select) for arg in term.args), term.target)
+        function, (argument,) = term.op.removeprefix(_AGGREGATE), term.args
+        counts_rows = function == "count" and isinstance(argument, Literal) and argument.value is not None
+        self.aggregates[name] = AggregateCall(function, None if counts_rows else argument)
+        return ColumnName(name)
+
+    @property
+    def is_count(self) -> bool:
+        """Whether the result is just one count."""
+        is_plain = list(map(type, self.outputs)) == [ColumnName] and self.having is None and not self.keys
+        return is_plain and [each.function for each in self.aggregates.values()] == ["count"]
+
+    def terms(self) -> list[Expr]:
+        """Return the expressions that the client evaluates."""
+        return [
+            *self.outputs,
+            *(term for term, _ in self.order),
+            *(() if self.having is None else (self.having,)),
+        ]
+
+    def finish(self, values: Values, offset: int, limit: int | None, outcome: ReadOutcome) -> Answer:
+        """Build the result of a read."""
+        if isinstance(outcome, Resent):
+            return outcome.answer()
+        columns = self.apply(values, offset, limit, merged_groups(outcome))
+        return Answer.of(outcome.position, self.names, columns, outcome.latest)
+
+    def apply(
+        self, values: Values, offset: int, limit: int | None, columns: Sequence[Column]
+    ) -> Sequence[Column]:
+        """Return the output columns, given the keys and aggregates."""
+        rows = Rows([*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values)
+        rows = rows.where(self.having)
+        outputs = list(map(rows.computed, self.outputs))
+        keys = [(rows.computed(term), is_descending) for term, is_descending in self.order]
+        ties = rows.columns[: len(self.keys)]
+        if self.is_distinct and rows.n_rows > 1:
+            words = [word for each in outputs for word in sort_keys(from_column(each), is_descending=False)]
+            first = np.unique(np.stack(words, axis=1), axis=0, return_index=True)[1]
+            ties = outputs = [take(column, first) for column in outputs]
+            keys = [(take(column, first), is_descending) for column, is_descending in keys]
+        if keys or offset or limit is not None:
+            keys += [(column, False) for column in ties]
+        return ordered(outputs, keys, limit, offset)
+
+
+def _depends_on(term: Expr, known: set[str]) -> bool:
+    if repr(term) in known:
+        return True
+    is_input = isinstance(term, ColumnName) or (isinstance(term, Call) and term.op.startswith(_AGGREGATE))
+    return not is_input and all(_depends_on(child, known) for child in term.children())
+
+
+class _Scan(Operation):
+    """A SELECT on one table."""
+
+    def __init__(self, context: Context, node: Node) -> None:
+        super().__init__(context, node)
+        select = _Select(context, node)
+        self.schema, self._bounds = select.schema, select.bounds
+        self._groups = groups = _Groups(select) if select.is_grouped or select.is_distinct else None
+        is_fixed = all(isinstance(term, Literal) for term in select.bounds)
+        offset, limit = _bounds(select.bounds, Values()) if is_fixed else (0, None)
+        if groups is None:
+            template = self._rows_template(select)
+            if node.args.get("limit"):
+                wanted = Literal(_wanted(offset, limit)) if is_fixed else _LIMIT
+                template = replace(template, order=self._order, limit=wanted)
+        else:
+            template = Template(
+                Kind.READ,
+                select.where,
+                aggregates=tuple((f"a{n}", each) for n, each in enumerate(groups.aggregates.values())),
+                group_by=tuple((f"k{n}", each) for n, each in enumerate(groups.keys.values())),
+            )
+            is_fixed = is_fixed and not placeholders(groups.terms())
+        self._binding = Binding(context.desk, template, self.schema)
+        # Usually all parameters belong to the request, and one function builds every result.
+        is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
+        self._finish = self._finisher(Values(), offset, limit) if is_fixed else None
+
+    def _rows_template(self, select: _Select) -> Template:
+        self._n_outputs = len(select.items)
+        self._order: tuple[tuple[int, bool], ...] = ()
+        # Output names are hidden from the sort keys, which are already resolved.
+        template = Template(Kind.READ, select.where, tuple(("", term) for _, term in select.items))
+        if select.order_by:
+            template, self._order = with_sort_keys(template, select.order_by, select.schema)
+        return replace(template, outputs=(*select.items, *template.outputs[self._n_outputs :]))
+
+    def _finisher(self, values: Values, offset: int, limit: int | None) -> Finish[Answer]:
+        if self._groups is None:
+            return rows_answer(self._n_outputs, self._order, offset, limit)
+        if self._groups.is_count and not offset and limit != 0:
+            return partial(count_row_answer, self._groups.names)
+        return partial(self._groups.finish, values, offset, limit)
+
+    def _bind(self, params: Params) -> tuple[Request, Finish[Answer]]:
+        if self._finish is not None:
+            return self._binding.request(params), self._finish
+        values = self.values(params)
+        offset, limit = _bounds(self._bounds, values)
+        values[_LIMIT.key] = _wanted(offset, limit)
+        return self._binding.request(values), self._finisher(values, offset, limit)
+
+    def submit(self, desk: Desk, params: Params) -> ReadHandle[Answer]:
+        request, finish = self._bind(params)
+        return desk.hand_out(ReadHandle(self._home, finish, desk.send_one(request, self, params)))  # type: ignore[arg-type]
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Answer]]:
+        return self.replanned(catalog)._bind(inputs)
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        what = "Read" if self._groups is None else "Aggregate"
+        return [f"{what} {self.schema.name} (native, shared scan)", *access_paths(run, self._bind(params)[0])]
+
+
+def _wanted(offset: int, limit: int | None) -> int:
+    return INT64_MAX if limit is None else min(offset + limit, INT64_MAX)
+
+
+class _Constants(Plan):
+    """A SELECT without FROM, evaluated on one row in the client."""
+
+    is_immediate = True
+
+    def __init__(self, context: Context, node: Node) -> None:
+        super().__init__(context)
+        select = _Select(context, node)
+        self._bounds, self._groups = select.bounds, _Groups(select)
+        where = Literal(True) if select.where is None else select.where
+        # An aggregate without GROUP BY returns a row even if WHERE is false.
+        self._where = None if select.is_grouped and not select.group_by else select.where
+        self._aggregates = [_of_one_row(each, where) for each in self._groups.aggregates.values()]
+
+    def submit(self, desk: Desk, params: Params) -> StatementHandle:
+        desk.check_usable()
+        values, done = self.values(params), Future[Answer]()
+        row = Rows([""], ONE_ROW, "SELECT", values).where(self._where)
+        columns = self._groups.apply(
+            values, *_bounds(self._bounds, values), [*map(row.computed, self._aggregates)]
+        )
+        done.set_result(Answer.of(Position(0), self._groups.names, columns))
+        return StatementHandle(Run(desk, 0.0), done)
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        return ["Evaluate in the client"]
+
+
+def _of_one_row(aggregate: AggregateCall, where: Expr) -> Expr:
+    value = call("case", where, 1 if aggregate.term is None else aggregate.term, None)
+    if aggregate.function.startswith("count"):
+        return call("case", value.is_null(), 0, 1)
+    return value / 1 if aggregate.function == "avg" else value + 0 if aggregate.function == "sum" else value

@@ -1,0 +1,228 @@
+"""Expressions and names in statements: the expression translator, adapted to the trees of `parsing`."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Sequence
+
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.expressions.expression import (
+    ColumnName,
+    Expr,
+    Identifier,
+    Literal,
+    Placeholder,
+    call,
+    connect,
+    resolve,
+)
+from crescando.client.expressions.lexer import Source, number
+from crescando.client.expressions.translate import Node, Translator
+from crescando.client.sql.parsing import Parsed
+from crescando.errors import PredicateError, UnknownColumnError, UnknownTableError
+from crescando.schema import TableSchema
+
+AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
+
+NAME_MAX = 200
+"""Characters of an output name that is taken from the statement's source."""
+
+_COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
+
+_CLAUSE_NAMES = {
+    "alternative": "OR with a conflict action",
+    "catalog": "a schema name",
+    "columns": "a list of column aliases",
+    "connect": "CONNECT BY",
+    "constraint": "ON CONSTRAINT",
+    "db": "a schema name",
+    "duplicate": "ON DUPLICATE KEY",
+    "except_": "EXCLUDE or EXCEPT",
+    "group": "GROUP BY",
+    "index_predicate": "WHERE before DO",
+    "joins": "JOIN",
+    "laterals": "LATERAL",
+    "locks": "FOR UPDATE or FOR SHARE",
+    "order": "ORDER BY",
+    "pivots": "PIVOT or UNPIVOT",
+    "sample": "TABLESAMPLE",
+    "tables": "a table name before FROM",
+    "windows": "WINDOW",
+}
+"""SQL names of sqlglot's arguments, where they differ."""
+
+
+def only(parsed: Parsed, node: Node, *understood: str) -> None:
+    """Refuse, by name, any argument of `node` that the caller does not handle."""
+    for name, value in node.args.items():
+        if name not in understood and value:
+            clause = _CLAUSE_NAMES.get(name) or name.replace("_", " ").strip().upper()
+            owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
+            first = value[0] if isinstance(value, list) else value
+            raise parsed.error(
+                first if hasattr(first, "walk") else node, f"{clause} is not supported {owner}"
+            )
+
+
+def name_of(parsed: Parsed, node: Node) -> ColumnName:
+    """Return an identifier in the form that `resolve` takes."""
+    if node.key != "identifier":
+        raise parsed.error(node, "expected a name")
+    return ColumnName(node.this, is_quoted=True) if node.quoted else Identifier(node.this)
+
+
+def output_name(item: Node) -> str:
+    """Return the name of a select item: its alias, its column's name, or else its source."""
+    if item.key in ("alias", "column"):
+        return str(item.alias_or_name)
+    return re.sub(r"\s*\n\s*|\0", " ", item.meta.get("source", "?column?")[:NAME_MAX])
+
+
+def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
+    """Return the schema of a table, or raise `UnknownTableError`."""
+    schema = catalog.get(name.name) or catalog.get(resolve(name, tuple(catalog)))
+    if schema is None:
+        raise UnknownTableError(name.name, tuple(catalog))
+    return schema
+
+
+class StatementTranslator(Translator):
+    """Translates the scalar expressions of a statement. Subclasses resolve columns."""
+
+    def __init__(self, parsed: Parsed) -> None:
+        super().__init__(Source(parsed.text, parsed.text, parsed.keys, (), (), (), ()))
+        self.parsed = parsed
+
+    def expression(self, node: Node) -> Expr:
+        """Return a node as an expression, or raise `SqlError`."""
+        match node.key:
+            case "column":
+                self._only(node, "this")
+                return name_of(self.parsed, node.this)
+            case "literal" if node.is_string:
+                return Literal(node.meta.get("value", node.this))
+            case "literal":
+                return self._located(node, lambda: Literal(number(node.this)))
+            case "placeholder":
+                return Placeholder(self.parsed.keys[int(node.this)])
+            case "cast":
+                self._only(node, "this", "to", "_type")
+                return self.expression(node.this).cast(node.args["to"].args["kind"])
+            case "anonymous" if node.this in AGGREGATES:
+                raise self._refusal(node, f"the aggregate {node.this}() is not allowed here")
+            case "in" if node.this.key == "tuple" and node.expressions:
+                self._only(node, "this", "expressions")
+                return connect("or", *(self._row_comparison("=", node.this, row) for row in node.expressions))
+            case key if key in _COMPARISONS and node.this.key == "tuple":
+                self._only(node, "this", "expression")
+                return self._row_comparison(_COMPARISONS[key], node.this, node.expression)
+        return super().expression(node)
+
+    def _row_comparison(self, op: str, left: Node, right: Node) -> Expr:
+        if right.key != "tuple" or not 0 < len(left.expressions) == len(right.expressions):
+            raise self._refusal(right, "a row can only be compared with a row of as many values")
+        pairs = list(zip(*(map(self.expression, row.expressions) for row in (left, right)), strict=True))
+        if op in ("=", "<>"):
+            return connect("and" if op == "=" else "or", *(call(op, *pair) for pair in pairs))
+        result = call(op, *pairs.pop())
+        for pair in reversed(pairs):
+            result = call(op[0], *pair) | (call("=", *pair) & result)
+        return result
+
+    def _only(self, node: Node, *understood: str) -> None:
+        only(self.parsed, node, *understood)
+
+    def _refusal(self, node: Node, message: str) -> PredicateError:
+        return self.parsed.error(node, message)
+
+
+class Scope(StatementTranslator):
+    """Translates expressions over one table, or none, resolving columns to their exact names.
+
+    Attributes
+    ----------
+    label : str
+        The name that qualifies the table's columns.
+    """
+
+    def __init__(self, parsed: Parsed, catalog: Catalog, table: Node | None) -> None:
+        super().__init__(parsed)
+        self.schema = TableSchema("", (), "")
+        self.label = ""
+        if table is not None:
+            if table.key != "table" or table.this is None or table.this.key != "identifier":
+                raise parsed.error(table, "expected a table name")
+            only(parsed, table, "this", "alias")
+            if table.args.get("alias"):
+                only(parsed, table.args["alias"], "this")
+            self.schema = find_table(name_of(parsed, table.this), catalog)
+            self.label = table.alias or self.schema.name
+        self.names = self.schema.column_names
+
+    def expression(self, node: Node) -> Expr:
+        """Return a node as an expression, or raise `StatementError`."""
+        if node.key != "column":
+            return super().expression(node)
+        name = name_of(self.parsed, node.this)
+        is_clock = name.name.lower() in ("current_date", "current_timestamp") and not name.is_quoted
+        if is_clock and not node.table and resolve(name, self.names) not in self.names:
+            return call(name.name.lower())
+        return self.column(self.qualifier(node), node.this)
+
+    def qualifiers(self) -> Sequence[str]:
+        """Return the names that may precede a column."""
+        return (self.label,)
+
+    def qualifier(self, node: Node) -> str:
+        """Return the one of `qualifiers` that a column has, or an empty string."""
+        self._only(node, "this", "table")
+        if not node.args.get("table"):
+            return ""
+        name = resolve(name_of(self.parsed, node.args["table"]), self.qualifiers())
+        if name not in self.qualifiers():
+            hint = self.label and f"; did you mean {self.label!r}?"
+            raise self._refusal(node, f"there is no table or alias {name!r} here{hint}")
+        return name
+
+    def column(self, qualifier: str, identifier: Node) -> Expr:
+        """Return what a column reference means."""
+        return self.reference(qualifier, self.column_name(identifier))
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        """Return the expression for a column of the table."""
+        return ColumnName(name)
+
+    def column_name(self, identifier: Node) -> str:
+        """Return the exact name of a column of the table."""
+        name = resolve(name_of(self.parsed, identifier), self.names)
+        if name in self.names:
+            return name
+        if not self.names:
+            raise self._refusal(identifier, f"there is no column {name!r} here; a string takes single quotes")
+        hint = "if you mean a string, use single quotes" if identifier.quoted else ""
+        raise UnknownColumnError(name, self.schema.name, self.names, hint)
+
+    def clause(self, owner: Node, name: str) -> Expr | None:
+        """Return the predicate of a WHERE or HAVING clause, if there is one."""
+        node = owner.args.get(name)
+        if not node:
+            return None
+        self._only(node, "this")
+        return self.expression(node.this)
+
+    def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
+        """Return the names and expressions of a SELECT or RETURNING list."""
+        outputs: list[tuple[str, Expr]] = []
+        for item in items:
+            star = item.this if item.key == "column" else item
+            if star.key == "star":
+                self._only(star)
+                if not self.names:
+                    raise self._refusal(item, "SELECT * needs a FROM clause")
+                qualifier = "" if star is item else self.qualifier(item)
+                outputs += ((name, self.reference(qualifier, name)) for name in self.names)
+            elif item.key == "column":
+                outputs.append((resolve(name_of(self.parsed, item.this), self.names), self.expression(item)))
+            else:
+                outputs.append((output_name(item), self.expression(item.unalias())))
+        return outputs

@@ -1,0 +1,374 @@
+"""Plans UPDATE and DELETE, and what they share with INSERT: subqueries, SET lists and RETURNING.
+
+A subquery runs before its write, which receives the result as a parameter.
+"""
+
+from __future__ import annotations
+
+import datetime as dt
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from decimal import Decimal
+from functools import partial
+from typing import Any
+
+import msgspec
+
+from crescando.client.binder.template import Params, ReturnedColumn, Template
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import null_column
+from crescando.client.data.constant import AssumedUtc, parse_datetime
+from crescando.client.execution.backend import Flight
+from crescando.client.execution.clauses import Rows
+from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.outcome import WriteResult
+from crescando.client.expressions.expression import (
+    ColumnName,
+    Expr,
+    Literal,
+    Membership,
+    Placeholder,
+    resolve,
+)
+from crescando.client.expressions.translate import Node
+from crescando.client.futures.waiting import Steps
+from crescando.client.sql.plans import Binding, Context, Operation, Plan, Values, access_paths, indented
+from crescando.client.sql.running import Run
+from crescando.client.sql.select import plan_query
+from crescando.client.sql.translate import Scope, name_of, only
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.shape import Kind
+from crescando.errors import OperationError, ReadFailedError, SqlError, StatementError, TypeMismatchError
+from crescando.protocol.requests import Request, WriteOutcome
+from crescando.schema import DataType
+
+
+def coerced(value: Any, kind: DataType) -> Any:
+    """Apply the conversions that SQL makes, and the table API does not, when a value is stored."""
+    if kind is DataType.BOOL and type(value) is int and value in (0, 1):
+        return bool(value)
+    if isinstance(value, float) and kind.is_integer and value.is_integer() and abs(value) < 2**53:
+        return int(value)
+    if isinstance(value, Decimal) and kind.is_float and value.is_finite() and value.adjusted() < 308:
+        return float(value)
+    if type(value) is dt.date and kind.is_timestamp:
+        return AssumedUtc(value.year, value.month, value.day, tzinfo=dt.UTC)
+    if kind is DataType.TIMESTAMP and isinstance(value, str):
+        with suppress(TypeMismatchError):  # Reported with the column's name when it is stored.
+            moment = parse_datetime(value)
+            return moment if moment.tzinfo else moment.replace(tzinfo=dt.UTC)
+    return value
+
+
+@dataclass(frozen=True, slots=True)
+class _Subquery:
+    key: str
+    plan: Plan
+    use: str
+    """``rows``, ``exists``, ``in`` or ``scalar``."""
+    error: Callable[[str], SqlError]
+
+    def value(self, run: Run, params: Params) -> Any:
+        answer: Answer = self.plan.run(run, params)
+        if self.use in ("rows", "exists"):
+            return answer if self.use == "rows" else len(answer) > 0
+        if len(answer.names) != 1:
+            raise self.error(f"the subquery must return one column, not {len(answer.names)}")
+        values = answer.column(answer.names[0])
+        if self.use == "in":
+            return tuple(dict.fromkeys(values))
+        if len(values) > 1:
+            raise ReadFailedError(
+                f"a subquery used as a value returned {len(values)} rows; use IN or LIMIT 1"
+            )
+        return values[0] if values else None
+
+
+class WriteScope(Scope):
+    """Translates the expressions of a write, adding its subqueries to `subqueries`."""
+
+    def __init__(self, context: Context, table: Node | None, subqueries: list[_Subquery]) -> None:
+        super().__init__(context.parsed, context.catalog, table)
+        self._context = context
+        self._subqueries = subqueries
+
+    def expression(self, node: Node) -> Expr:
+        """Return a node as an expression in which parameters stand for subqueries."""
+        if node.key == "in" and node.args.get("query"):
+            self._only(node, "this", "query")
+            return Membership(self.expression(node.this), self.subquery(node.args["query"], "in"))
+        if node.key == "exists":
+            self._only(node, "this")
+            return self.subquery(node.this, "exists")
+        return self.subquery(node, "scalar") if node.key == "subquery" else super().expression(node)
+
+    def subquery(self, node: Node, use: str) -> Placeholder:
+        """Plan a query and return the parameter that will hold its result."""
+        while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
+            node = node.this
+        self._refuse_correlation(node)
+        node = node.copy()
+        if common := self.parsed.tree.args.get("with_"):
+            if node.args.get("with_"):
+                raise self._refusal(node, "WITH both before and inside a write is not supported; merge them")
+            node.set("with_", common.copy())
+        if use == "exists" and node.key == "select" and not node.args.get("limit"):
+            node = node.limit(1, copy=False)
+        key = f"\0subquery {len(self._subqueries)}"
+        plan = plan_query(self._context, node)
+        self._subqueries.append(_Subquery(key, plan, use, partial(self.parsed.error, node)))
+        return Placeholder(key)
+
+    def _refuse_correlation(self, query: Node) -> None:
+        """Name the problem. A reference that this misses fails as an unknown column of the subquery."""
+        nodes = list(query.walk())
+        tables = [each for each in nodes if each.key == "table"]
+        labels = {each.alias_or_name.lower() for each in nodes if each.key in ("table", "tablealias")}
+        catalog = self._context.catalog
+        schemas = [catalog.get(resolve(name_of(self.parsed, each.this), tuple(catalog))) for each in tables]
+        inner = {name.lower() for schema in schemas for name in (schema or self.schema).column_names}
+        inner |= {x.name.lower() for x in nodes if x.key == "identifier" and x.parent.key != "column"}
+        outer = {name.lower() for name in self.names} - inner
+        outer_labels = {name.lower() for name in self.qualifiers()} - labels
+        for each in nodes:
+            if each.key == "column" and (
+                each.table.lower() in outer_labels if each.table else each.name.lower() in outer
+            ):
+                raise self._refusal(
+                    each, "a correlated subquery is not supported in a write; use key IN (SELECT ...)"
+                )
+
+    def assignments(self, owner: Node) -> dict[str, Expr]:
+        """Translate the SET list of `owner`."""
+        if not owner.expressions:
+            raise self._refusal(owner, "expected SET column = expression")
+        found: dict[str, Expr] = {}
+        for item in owner.expressions:
+            pairs = [(item.this, item.expression)] if item.key == "eq" else []
+            if pairs and item.this.key == item.expression.key == "tuple":
+                with suppress(ValueError):
+                    pairs = list(zip(item.this.expressions, item.expression.expressions, strict=True))
+            if not pairs or any(
+                x.key != "column" or self.qualifier(x) not in ("", self.label) for x, _ in pairs
+            ):
+                raise self._refusal(item, "SET takes a list of column = expression")
+            for target, value in pairs:
+                name, term = self.column_name(target.this), self.expression(value)
+                if name in found:
+                    raise self._refusal(target, f"column {name!r} is assigned twice")
+                kind = self.schema.column(name).type
+                found[name] = Literal(coerced(term.value, kind)) if isinstance(term, Literal) else term
+        return found
+
+
+class _Returning(Scope):
+    """Translates RETURNING into expressions over `columns`, which the storage processes return."""
+
+    def __init__(self, context: Context, table: Node, is_delete: bool) -> None:
+        super().__init__(context.parsed, context.catalog, table)
+        self._is_delete = is_delete
+        self.columns: dict[str, ReturnedColumn] = {}
+
+    def qualifiers(self) -> Sequence[str]:
+        return (self.label, "old", "new")
+
+    def reference(self, qualifier: str, name: str) -> Expr:
+        is_before = self._is_delete if qualifier in ("", self.label) else qualifier == "old"
+        label = f"{'old' if is_before else 'new'}.{name}"
+        self.columns[label] = ReturnedColumn(label, name, is_before)
+        return ColumnName(label)
+
+
+class Write(Operation):
+    """The base of INSERT, UPDATE and DELETE."""
+
+    is_write = True
+    skips_duplicates = False
+
+    def __init__(self, context: Context, node: Node) -> None:
+        super().__init__(context, node)
+        self.subqueries: list[_Subquery] = []
+        self.returning: tuple[ReturnedColumn, ...] = ()
+        self._computed: list[tuple[str, Expr]] = []
+        self._stored: dict[str, tuple[int | str, DataType]] = {}
+        table = node.this.this if node.this and node.this.key == "schema" else node.this
+        self.prepare(context, node, table)
+        if self.subqueries:
+            self.is_immediate, self.is_multi_step = False, True
+        elif node.args.get("with_"):
+            raise context.parsed.error(
+                node.args["with_"], "WITH is not supported in a write without a subquery"
+            )
+
+    def prepare(self, context: Context, node: Node, table: Node) -> None:
+        """Translate the statement."""
+        raise NotImplementedError
+
+    def request(self, params: Any) -> Request:
+        """Return the write's request."""
+        raise NotImplementedError
+
+    def target(self, context: Context, node: Node, table: Node) -> None:
+        """Resolve the table and the RETURNING clause."""
+        if not table:
+            raise context.parsed.error(node, "expected a table name")
+        scope = _Returning(context, table, node.key == "delete")
+        self.schema = scope.schema
+        if not node.args.get("returning"):
+            return
+        only(context.parsed, node.args["returning"], "expressions")
+        outputs = scope.outputs(node.args["returning"].expressions)
+        plain = [(name, scope.columns[term.name]) for name, term in outputs if isinstance(term, ColumnName)]
+        if len(plain) == len(outputs):
+            self.returning = tuple(ReturnedColumn(name, each.column, each.is_before) for name, each in plain)
+        else:
+            scope.reference("", scope.names[0])  # Constants need a column for their row count.
+            self.returning, self._computed = tuple(scope.columns.values()), outputs
+
+    def coercing(self, assignments: dict[str, Expr]) -> tuple[tuple[str, Expr], ...]:
+        """Return a SET list in which assigned parameters are replaced by those that `with_coerced` adds."""
+        for name, term in assignments.items():
+            if isinstance(term, Placeholder):
+                self._stored[f"\0set {name}"] = term.key, self.schema.column(name).type
+        return tuple(
+            (name, Placeholder(f"\0set {name}") if isinstance(term, Placeholder) else term)
+            for name, term in assignments.items()
+        )
+
+    def with_coerced(self, params: Params | Values) -> Values:
+        """Return the values for a SET list from `coercing`."""
+        values = self.values(params)
+        values.update({key: coerced(values[given], kind) for key, (given, kind) in self._stored.items()})
+        return values
+
+    def resolved(self, run: Run, params: Params) -> Values:
+        """Run the subqueries, and return their results with the parameters."""
+        values = self.values(params)
+        values.update({each.key: each.value(run, params) for each in self.subqueries})
+        return values
+
+    def run(self, run: Run, params: Any) -> Any:
+        """Run the subqueries and then the write."""
+        is_resolved = not self.subqueries or isinstance(params, Values)
+        return super().run(run, params if is_resolved else self.resolved(run, params))
+
+    def submit(self, desk: Desk, params: Any) -> WriteHandle:
+        """Send the write."""
+        request = self.request(params)
+        compute = self._computation(params) if self._computed else None
+        flight = desk.send_one(request, self, params)
+        if compute is None and not self.skips_duplicates:
+            return desk.hand_out(WriteHandle(self._home, self.schema, request.shape.returning, (flight,)))
+        flights = (_Filtered(flight, self.skips_duplicates),)
+        return desk.hand_out(
+            _ComputedHandle(self._home, self.schema, request.shape.returning, flights, compute)
+        )
+
+    def _computation(self, params: Params) -> Callable[[Answer], Answer]:
+        values, names = self.values(params), [each.name for each in self.returning]
+        labels, terms = zip(*self._computed, strict=True)
+
+        def compute(returned: Answer) -> Answer:
+            rows = Rows(names, returned._columns, "RETURNING", values)
+            return Answer.of(returned.position, labels, list(map(rows.computed, terms)))
+
+        # Type errors must be reported before the write is sent.
+        empty = [null_column(self.schema.column(each.column), 0) for each in self.returning]
+        for term in terms:
+            Rows(names, empty, "RETURNING", values).computed(term)
+        return compute
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, None]:
+        """See `Source.rebind`."""
+        new = self.replanned(catalog)
+        # The handle already holds the returned columns and the conflict rule.
+        if new._result_form() != self._result_form():
+            raise StatementError(f"table {self.schema.name!r} has changed; nothing was written, retry")
+        return new.request(inputs), None
+
+    def _result_form(self) -> object:
+        return self.skips_duplicates, [(x, self.schema.column(x.column).type) for x in self.returning]
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        """Describe the subqueries."""
+        plans = (each.plan.explain(run, params) for each in self.subqueries)
+        return indented([line for plan in plans for line in ("Subquery, run first", *indented(plan))])
+
+
+@dataclass(frozen=True, slots=True)
+class _Filtered:
+    """A `Flight` whose duplicate keys need not count as rejected rows."""
+
+    flight: Flight
+    skips_duplicates: bool
+
+    @property
+    def number(self) -> int:
+        return self.flight.number
+
+    def taken(self) -> None:
+        return None
+
+    def is_done(self) -> bool:
+        return self.flight.is_done()
+
+    def stable_steps(self) -> Steps[None]:
+        return self.flight.stable_steps()
+
+    def outcome_steps(self) -> Steps[WriteOutcome]:
+        outcome: WriteOutcome = yield from self.flight.outcome_steps()
+        counts = tuple(
+            msgspec.structs.replace(each, rejected=0, rejection=None)
+            if self.skips_duplicates and each.rejection and each.rejection.cause == Cause.DUPLICATE_KEY.text
+            else each
+            for each in outcome.counts
+        )
+        return WriteOutcome(outcome.position, counts)
+
+
+class _ComputedHandle(WriteHandle, gc=False, eq=False):
+    """The handle of a write whose RETURNING list may have expressions."""
+
+    _compute: Callable[[Answer], Answer] | None
+
+    def _result_steps(self) -> Steps[WriteResult]:
+        result = yield from super()._result_steps()
+        if self._compute is None or result.returned is None:
+            return result
+        try:
+            return msgspec.structs.replace(result, returned=self._compute(result.returned))
+        except ReadFailedError as cause:
+            error = OperationError(f"{cause}; the write took effect, so do not retry it")
+            error.applied = "partial" if result.rejected else "yes"
+            raise error from None
+
+
+class Change(Write):
+    """An UPDATE or DELETE."""
+
+    def prepare(self, context: Context, node: Node, table: Node) -> None:
+        """Translate the statement."""
+        only(context.parsed, node, "this", "expressions", "where", "returning", "with_")
+        self.target(context, node, table)
+        scope, self._kind = WriteScope(context, table, self.subqueries), Kind(node.key)
+        assignments = scope.assignments(node) if self._kind is Kind.UPDATE else {}
+        template = partial(Template, self._kind, scope.clause(node, "where"), returning=self.returning)
+        self._binding = Binding(context.desk, template(assignments=tuple(assignments.items())), self.schema)
+        self._is_direct = set(self._binding.keys) == set(self.keys)
+        self._coercing = template(assignments=self.coercing(assignments))
+
+    def request(self, params: Any) -> Request:
+        """Return the write's request."""
+        try:
+            return self._binding.request(params if self._is_direct else self.values(params))
+        except TypeMismatchError:
+            if not self._stored:
+                raise
+        return Binding(self._home, self._coercing, self.schema).request(self.with_coerced(params))
+
+    def explain(self, run: Run, params: Params) -> list[str]:
+        """Describe the write."""
+        below = super().explain(run, params) or access_paths(run, self.request(params))
+        return [f"{self._kind.value.capitalize()} {self.schema.name} (native, shared scan)", *below]

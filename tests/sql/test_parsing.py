@@ -1,0 +1,79 @@
+"""Syntax errors, limits and scripts."""
+
+import pickle
+
+import pytest
+
+from crescando.client.sql.parsing import is_complete, parse, split_statements
+from crescando.client.sql.tokens import LENGTH_MAX, TOKENS_MAX
+from crescando.errors import SqlError
+
+
+@pytest.mark.parametrize(
+    "marked",
+    [
+        "^SELEC 1",
+        "SELECT ^FROM t",
+        "SELECT a, ^FROM t",
+        "SELECT a FORM ^t",
+        "SELECT * FORM ^t",
+        "SELECT a AS ^FROM t",
+        "SELECT a ^DESC FROM t",
+        "SELECT a ^? FROM t",
+        "SELECT 'a' ^'b'",
+        "SELECT ^1x",
+        "SELECT ^'open",
+        "SELECT 1 ^/* open",
+        "SELECT (1^",
+        "SELECT 1^)",
+        "SELECT abs(1,^)",
+        "SELECT ?, ^:a",
+        "SELECT ^DEFAULT",
+        "SELECT ^DATE '2024-02-30'",
+        "SELECT CAST(1 AS ^money)",
+        "SELECT CASE WHEN a b ^END",
+        "SELECT a BETWEEN b c ^FROM t",
+        "SELECT a FROM t GROUP BY^",
+        "SELECT a FROM t ORDER BY a ASC ^DESC",
+        "SELECT a FROM t LIMIT 1 ^WHERE a",
+        "SELECT 1^; SELECT 2",
+        "DELETE FROM t WHERE^",
+        "DELETE FROM t WHERE a IN^",
+        "UPDATE t SET a = 1 WHERE b ^WHERE c",
+        "INSERT INTO t VALUES (1),^",
+        "INSERT INTO t VALUES (1), (2,^, 3)",
+    ],
+)
+def test_error_position(marked):
+    with pytest.raises(SqlError) as caught:
+        parse(marked.replace("^", ""))
+    assert caught.value.position == marked.index("^")
+
+
+def test_message_shows_the_line_and_a_caret():
+    with pytest.raises(SqlError) as caught:
+        parse("SELECT a\n\tFROM 表 WHERE = 1\nLIMIT 1")
+    assert str(pickle.loads(pickle.dumps(caught.value))).splitlines() == [
+        "syntax error at or near '='",
+        "LINE 2:  FROM 表 WHERE = 1",
+        23 * " " + "^",
+    ]
+
+
+def test_limits():
+    for text, problem in [
+        (" " * (LENGTH_MAX + 1), "characters"),
+        ("SELECT " + "1," * TOKENS_MAX, "tokens"),
+        ("SELECT " + "(" * 33 + "1" + ")" * 33, "nested"),
+        ("SELECT " + "NOT " * 33 + "a", "nested"),
+    ]:
+        with pytest.raises(SqlError, match=problem):
+            parse(text)
+    assert parse("SELECT " + "(" * 32 + "1" + ")" * 32).tree.key == "select"
+
+
+def test_scripts():
+    script = "-- a;\nSELECT ';''', \";\" /* ; */ - 1;; SELECT 2 ; -- end"
+    assert split_statements(script) == ["SELECT ';''', \";\" /* ; */ - 1", "SELECT 2"]
+    assert is_complete(script)
+    assert not any(map(is_complete, ["", "SELECT 1", "SELECT ';", "SELECT 1; /* ;", "SELECT 1 -- ;"]))
