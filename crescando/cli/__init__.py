@@ -1,5 +1,5 @@
 """The ``crescando`` command.
 
 Entry point: `main.main`.
-Reading order: main, clusters, elastic, certs.
+Reading order: main, target, sql, interpreter, output, shell, files, clusters, elastic, certs.
 """

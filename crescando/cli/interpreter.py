@@ -1,0 +1,170 @@
+"""Executing SQL statements and dot commands, for both scripts and the interactive shell."""
+
+from __future__ import annotations
+
+import re
+import sys
+import time
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+from crescando import Answer, Session, TableSchema
+from crescando.cli.output import count_rows, print_data, print_table, printable
+from crescando.client.sql.ddl import create_table_statement
+from crescando.client.sql.parsing import is_complete, split_statements
+from crescando.errors import StatementError, UnknownTableError
+
+COMMANDS = {
+    ".help": ("", "Show this list"),
+    ".tables": ("", "List the tables"),
+    ".schema": ("[TABLE]", "Show CREATE TABLE for one table or all"),
+    ".mode": ("table|csv|json", "Set the output format"),
+    ".maxrows": ("N", "Show at most N rows in table format; 0 for all"),
+    ".timer": ("on|off", "Report the duration of each statement"),
+    ".quit": ("", "Leave the shell; also .exit or Ctrl-D"),
+}
+_KEYS = "End a statement with a semicolon. Tab completes, Ctrl-R searches the history and Ctrl-C cancels."
+_DOT_LINE = re.compile(r"^[ \t]*(\.[A-Za-z].*)", re.MULTILINE)
+_KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+
+
+def keyword(statement: str) -> str:
+    """Return a statement's first word in upper case."""
+    found = _KEYWORD.match(statement)
+    return found[1].upper() if found else ""
+
+
+def _sections(script: str) -> Iterator[tuple[str, str]]:
+    """Yield each run of SQL with the dot command after it, which is empty for the last run."""
+    start = 0
+    for found in _DOT_LINE.finditer(script):
+        # Inside a statement, string or comment, a leading dot is SQL.
+        if is_complete(f";{script[start : found.start()]}"):
+            yield script[start : found.start()], found[1].strip()
+            start = found.end()
+    yield script[start:], ""
+
+
+def is_ready(script: str) -> bool:
+    """Return whether the input ends outside any statement."""
+    *_, (sql, _) = _sections(script)
+    return is_complete(f";{sql}")
+
+
+def split_commands(script: str) -> Iterator[tuple[int, str]]:
+    """Yield the statements and dot commands of a script with their line numbers."""
+    line = 1
+    for sql, dot_command in _sections(script):
+        end = 0
+        for statement in split_statements(sql):
+            after = sql.index(statement, end) + len(statement)
+            line, end = line + sql.count("\n", end, after), after
+            yield line - statement.count("\n"), statement
+        line += sql.count("\n", end)
+        if dot_command:
+            yield line, dot_command
+
+
+def report(message: str) -> None:
+    """Print to standard error, after any pending output."""
+    sys.stdout.flush()
+    print(printable(message), file=sys.stderr)
+
+
+@dataclass
+class Interpreter:
+    """A session and its output settings."""
+
+    session: Session
+    mode: str = "table"
+    raw: bool = False
+    max_rows: int = 0
+    timer: bool = False
+    has_quit: bool = False
+
+    def execute(self, command: str) -> None:
+        """Run one statement or dot command and print its result."""
+        if command.startswith("."):
+            self._dot_command(command)
+        else:
+            self._statement(command)
+        sys.stdout.flush()
+
+    def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
+        """Return the current schemas, including changes by other sessions."""
+        return {name: self.session.table(name).schema for name in self.session.tables(timeout_s=timeout_s)}
+
+    def _statement(self, statement: str) -> None:
+        began, verb = time.perf_counter(), keyword(statement)
+        try:
+            result = self.session.sql(statement)
+        except KeyboardInterrupt:
+            is_read = verb in ("SELECT", "EXPLAIN", "VALUES") or (
+                verb == "WITH" and not re.search(r"(?i)\b(into|update|delete)\b", statement)
+            )
+            report("Query cancelled." if is_read else "Interrupted; the statement may still take effect.")
+            raise
+        elapsed_s = time.perf_counter() - began
+        if isinstance(result, Answer):
+            self._print(result)
+        elif result is None:
+            self._status("OK")
+        else:
+            if result.returned is not None:
+                self._print(result.returned)
+            self._status(f"{count_rows(result.affected)} affected")
+        if self.timer:
+            self._status(f"Time: {elapsed_s * 1e3:,.1f} ms")
+
+    def _status(self, message: str) -> None:
+        (print if self.mode == "table" else report)(message)
+
+    def _print(self, answer: Answer) -> None:
+        if self.mode != "table":
+            print_data(answer, self.mode, raw=self.raw)
+        elif 0 < self.max_rows < len(answer):
+            print_table(answer, self.max_rows)
+            print(
+                f"(first {self.max_rows:,} of {count_rows(len(answer))}; for all: .maxrows 0, --max-rows 0)"
+            )
+        else:
+            print_table(answer, len(answer))
+            print(f"({count_rows(len(answer))})")
+
+    def _dot_command(self, command: str) -> None:
+        name, *arguments = command.rstrip("; \t").split()
+        match name.lower(), *arguments:
+            case (".help",):
+                for each, (usage, summary) in COMMANDS.items():
+                    print(f"{each + ' ' + usage:<22}{summary}")
+                print(_KEYS.replace(". ", ".\n"))
+            case (".tables",):
+                for table in self.session.tables():
+                    print(table)
+            case (".schema",) | (".schema", _):
+                schemas = self.schemas()
+                for table in [_resolve(each, tuple(schemas)) for each in arguments] or schemas:
+                    statement = create_table_statement(schemas[table]) + ";"
+                    # Redirected output must recreate the exact names.
+                    print(printable(statement) if sys.stdout.isatty() else statement)
+            case ".mode", ("table" | "csv" | "json") as mode:
+                self.mode = mode
+            case ".maxrows", count if re.fullmatch(r"\d{1,18}", count):
+                self.max_rows = int(count)
+            case ".timer", ("on" | "off") as state:
+                self.timer = state == "on"
+            case (".quit" | ".exit" | ".q",):
+                self.has_quit = True
+            case known, *_ if known in COMMANDS:
+                raise StatementError(f"usage: {known} {COMMANDS[known][0]}".rstrip())
+            case _:
+                raise StatementError(f"unknown command {name!r}; .help lists the commands")
+
+
+def _resolve(name: str, tables: tuple[str, ...]) -> str:
+    if (exact := name.strip('"')) in tables:
+        return exact
+    matches = [table for table in tables if table.lower() == name.lower()]
+    if len(matches) != 1:
+        raise UnknownTableError(exact, tables)
+    return matches[0]

@@ -1,0 +1,176 @@
+import io
+import json
+import sys
+from decimal import Decimal
+
+import pytest
+from rich.cells import cell_len
+
+import crescando
+from crescando.certificates import Authority
+from crescando.cli.interpreter import Interpreter, is_ready, split_commands
+from crescando.cli.main import main
+from crescando.cli.output import table_lines
+
+SETUP = "CREATE TABLE t (id INT PRIMARY KEY, s TEXT); INSERT INTO t VALUES (1, '=a;b'), (20, NULL);"
+QUERY = "SELECT * FROM t ORDER BY id"
+
+
+@pytest.fixture
+def cli(capsys, monkeypatch, tmp_path):
+    monkeypatch.chdir(tmp_path)
+
+    def run(*arguments, stdin=b""):
+        monkeypatch.setattr(sys, "stdin", io.TextIOWrapper(io.BytesIO(stdin)))
+        return main(arguments), *capsys.readouterr()
+
+    return run
+
+
+@pytest.mark.parametrize(
+    ("flags", "lines"),
+    [
+        ([], ["OK", "2 rows affected", "id | s", "---+-----", " 1 | =a;b", "20 | NULL", "(2 rows)"]),
+        (["--csv"], ["id,s", "1,'=a;b", "20,"]),
+        (["--csv", "--raw"], ["id,s", "1,=a;b", "20,"]),
+    ],
+)
+def test_formats(cli, flags, lines):
+    status, out, _ = cli("sql", *flags, SETUP, QUERY)
+    assert (status, out.replace('"', "").splitlines()) == (0, lines)
+
+
+@pytest.mark.parametrize("command", [["sql"], ["sql", "-"], ["shell"]])
+def test_standard_input(cli, command):
+    script = f"\ufeff{SETUP}\r\n.mode json\r\nDELETE FROM t\r\nWHERE id = 1 RETURNING s; -- x\r\n.quit\r\nbad"
+    status, out, _ = cli(*command, "--csv", stdin=script.encode())
+    assert (status, json.loads(out)) == (0, [{"s": "=a;b"}])
+
+
+def test_dots_and_semicolons_inside_statements_are_sql():
+    script = "-- it's\n.tables\nSELECT 'a;\n.quit\n';\n\nSELECT t\n.s FROM t;\n/*\n.quit\n*/\n.help"
+    commands = [(line, command.rstrip(";")) for line, command in split_commands(script)]
+    assert commands == [
+        (2, ".tables"),
+        (3, "SELECT 'a;\n.quit\n'"),
+        (7, "SELECT t\n.s FROM t"),
+        (12, ".help"),
+    ]
+    assert all(map(is_ready, ["", "-- x", ".tables", "SELECT 1; -- x"]))
+    assert not any(map(is_ready, ["SELECT 1", "SELECT ';", "SELECT 1 -- ;", "/* ;", ".tables\nSELECT"]))
+
+
+@pytest.mark.parametrize(
+    ("script", "message"),
+    [
+        (b"SELECT 1 + FROM t", "^"),
+        (b"\xff", "not valid UTF-8"),
+        (b".nope", ".help lists"),
+        (b".maxrows -1", "usage: .maxrows N"),
+        (b".schema t", "'t' does not exist"),
+    ],
+)
+def test_bad_input(cli, script, message):
+    status, out, err = cli("sql", stdin=script)
+    assert (status, out) == (2, "")
+    assert message in err
+
+
+def test_a_script_stops_at_the_first_error_and_keeps_earlier_writes(cli):
+    status, _, err = cli("sql", "--db", "db", f"{SETUP}\nSELECT x FROM t; DELETE FROM t")
+    assert status == 2
+    assert "statement 3 (line 2)" in err
+    assert "(2 rows)" in cli("sql", "--db", "db", QUERY)[1]
+
+
+@pytest.mark.parametrize("target", ["a/typo", "."])
+def test_no_empty_store_is_left_behind(cli, tmp_path, target):
+    assert "there is no store" in cli("sql", "--db", target, QUERY)[2]
+    assert cli("sql", "--db", target, "CREATE TABLE (")[0] == 2
+    assert list(tmp_path.iterdir()) == []
+
+
+def test_existing_directories_are_never_removed(cli, tmp_path):
+    crescando.open("db").close()
+    assert cli("sql", "--db", "db", "CREATE TABLE (")[0] == 2
+    assert "is not empty" in cli("sql", "--db", ".", SETUP)[2]
+    assert (tmp_path / "db" / "store.json").exists()
+
+
+def test_url_target(cli, tmp_path):
+    Authority.create(tmp_path / "certs")
+    with crescando.open() as store:
+        assert cli("sql", "--db", store.serve(tls="certs"), SETUP)[0] == 0
+        assert store.sql(QUERY).rows() == [(1, "=a;b"), (20, None)]
+
+
+def test_json_is_strict_for_every_type_and_repeated_names(cli):
+    items = [
+        "true",
+        "9223372036854775807",
+        "CAST('1234567890123456.78' AS DECIMAL(18,2))",
+        "CAST(0.1 AS REAL)",
+        "'\"\n\\é'",
+        "DATE '0001-01-01'",
+        "TIMESTAMP '2024-01-02 03:04:05'",
+        "CAST('NaN' AS DOUBLE)",
+        "CAST('-Infinity' AS DOUBLE)",
+        "x'00ff'",
+        "NULL",
+    ]
+    query = f"SELECT {', '.join(f'{item} AS a' for item in items)}, id AS a_2 FROM t WHERE id = "
+    status, out, err = cli("sql", "--json", SETUP, query + "1", query + "2")
+    assert status == 0, err
+    [row], empty = (json.loads(x, parse_constant=pytest.fail, parse_float=Decimal) for x in out.splitlines())
+    assert (len(row), row["a_2"], empty) == (len(items) + 1, 1, [])
+    expected = ["True", str(2**63 - 1), "1234567890123456.78", "0.1", '"\n\\é', "0001-01-01"]
+    assert list(map(str, row.values()))[:6] == expected
+    assert "| \\x00ff | NULL |" in cli("sql", SETUP, query + "1")[1]
+
+
+def test_schema_recreates_the_tables(cli):
+    kinds = [*crescando.DataType, crescando.DataType.decimal(9, 2)]
+    columns = (
+        crescando.ColumnDef("order", crescando.DataType.INT64, False),
+        crescando.ColumnDef('A "b";\n.c', crescando.DataType.STRING, False),
+        *(crescando.ColumnDef(kind.value, kind) for kind in kinds),
+    )
+    with crescando.open("old") as store:
+        store.create_table(crescando.TableSchema("keyless", columns, ""))
+        store.create_table(
+            crescando.TableSchema("ranged", columns, "order", (), crescando.RangePartition(-1, 9))
+        )
+        store.create_table(crescando.TableSchema("select", columns, "order", (columns[1].name, "order")))
+        schemas = Interpreter(store).schemas()
+    assert cli("sql", "--db", "new", cli("sql", "--db", "old", ".schema")[1]) == (0, "OK\n" * 3, "")
+    with crescando.open("new") as store:
+        assert Interpreter(store).schemas() == schemas
+
+
+@pytest.mark.parametrize("flags", [[], ["--csv", "--raw"], ["--json"]])
+def test_data_cannot_control_the_terminal(cli, monkeypatch, flags):
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    monkeypatch.setenv("COLUMNS", "200")
+    name = "[/b]:smile:\x1b[2J\x9b\r\u202e"
+    script = f"CREATE TABLE t (\"{name}\" TEXT); INSERT INTO t VALUES ('{name}') RETURNING *"
+    _, out, err = cli("sql", *flags, script, ".schema", f"SELECT '{name}' + FROM")
+    assert out.count("[/b]:smile:") == 3
+    assert (out + err).replace("\n", "").isprintable()
+
+
+def test_omitted_rows_are_reported_and_only_on_a_terminal(cli, monkeypatch):
+    script = SETUP, f"INSERT INTO t (id) VALUES {', '.join(f'({n})' for n in range(100, 160))}", QUERY
+    assert cli("sql", *script)[1].endswith("159 | NULL\n(62 rows)\n")
+    monkeypatch.setattr(sys.stdout, "isatty", lambda: True)
+    assert "147 | NULL\n(first 50 of 62 rows;" in cli("sql", *script)[1]
+    assert cli("sql", ".maxrows 0", *script)[1].endswith("(62 rows)\n")
+
+
+def test_wide_results_fit_and_lose_nothing():
+    rows = [{"id": 1, "long": "東" * 100, **{f"c{n}": "x" * n for n in range(20)}}]
+    with crescando.open() as store:
+        table = store.create_table("t", like=rows, primary_key="id")
+        table.insert(rows).result()
+        lines = list(table_lines(table.select(), 1, 41))
+    assert max(map(cell_len, lines)) <= 41
+    assert ("".join(lines).count("東"), "".join(lines).count("x")) == (100, 190)
