@@ -243,6 +243,7 @@ class EngineBackend:
                 ]
                 results.extend(engine.execute(operations))
         _settle(pending.outcome, lambda: _outcome(steps[0][0], at, results))
+        pending.source = pending.inputs = None
 
 
 def _settle(future: Future[Any] | Promise[Any], task: Callable[[], Any]) -> None:

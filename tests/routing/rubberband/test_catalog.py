@@ -72,7 +72,7 @@ def test_change_of_one_table_leaves_the_others_and_the_old_catalog_alone() -> No
         (DropTable("bb"), "did you mean 'b'"),
         (AddColumn("z", NEW), "table 'z' does not exist"),
         (DropColumn("z", "v"), "table 'z' does not exist"),
-        (AddColumn("a", ColumnDef("v", DataType.BOOL)), "'v' is declared twice"),
+        (AddColumn("a", ColumnDef("v", DataType.BOOL)), "'v' of table 'a' already exists"),
         (AddColumn("a", ColumnDef("", DataType.BOOL)), "non-empty"),
         (AddColumn("a", ColumnDef("x", DataType.BOOL, False)), "must be nullable"),
         (DropColumn("a", "k"), "part of a key"),
