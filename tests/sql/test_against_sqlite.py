@@ -54,6 +54,7 @@ QUERIES = [
     ("SELECT id FROM t WHERE a > ? ORDER BY b * ?, 1 DESC LIMIT ? OFFSET ? + 1", (0, -1, 5, 2)),
     ("SELECT id FROM t WHERE a IN (?2, ?1, 7) AND s IS NOT NULL AND a NOT IN ()", (0, 1)),
     ("SELECT id FROM t WHERE (a, id) > (1, 40) OR (a, s) = (0, 'x')",),
+    ("SELECT s FROM t WHERE s LIKE ? ESCAPE ?", ("i%", "!")),
     ("SELECT count(*) FROM t",),
     ("SELECT count(s) FROM t WHERE a = :a OR id = :a", {"a": 2}),
     ("SELECT count(*) FROM t LIMIT 1 OFFSET 1",),

@@ -38,6 +38,8 @@ from crescando.errors import SqlError
         "SELECT a FROM t LIMIT 1 ^WHERE a",
         "SELECT 1^; SELECT 2",
         "DELETE FROM t WHERE^",
+        "DELETE FROM t ^'a = 1'",
+        "INSERT INTO t * ^FROM u",
         "DELETE FROM t WHERE a IN^",
         "UPDATE t SET a = 1 WHERE b ^WHERE c",
         "INSERT INTO t VALUES (1),^",

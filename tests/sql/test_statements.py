@@ -148,6 +148,17 @@ def test_other_spellings(store):
     assert store.table("t").schema.column_names == ("id", "a", "s")
 
 
+def test_writes_take_queries_that_need_duckdb(store):
+    pytest.importorskip("duckdb")
+    rows = "WITH s AS (SELECT * FROM generate_series(2, 4)) INSERT INTO t (id) SELECT * FROM s"
+    assert store.sql(f"{rows} ON CONFLICT DO NOTHING").affected == 2
+    assert (
+        store.sql_nowait("DELETE FROM t WHERE id IN (SELECT * FROM generate_series(1, 3))").result().affected
+        == 3
+    )
+    assert store.sql_nowait("SELECT x.id FROM t x JOIN t y USING (id)").result().rows() == [(4,)]
+
+
 def test_failure_in_returning_reports_that_the_write_took_effect(store):
     with pytest.raises(errors.OperationError, match="division by zero") as caught:
         store.sql("DELETE FROM t RETURNING 1 / a")
@@ -214,7 +225,7 @@ def test_explain_executes_nothing(store):
         ("DELETE FROM t WHERE a > ?", "Delete t"),
         ("INSERT INTO t (id) SELECT max(id) + ? FROM t", "Insert.*Aggregate t"),
     ]:
-        assert re.match(pattern, " ".join(store.sql(f"EXPLAIN {text}", (1,)).column("plan")))
+        assert re.match(pattern, str(store.sql(f"EXPLAIN {text}", (1,))), re.DOTALL)
     assert store.table("t").count() == 2
 
 

@@ -11,6 +11,7 @@ from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
 from functools import partial
+from html import escape
 from typing import Any
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
@@ -36,6 +37,7 @@ from crescando.errors import (
     StatementError,
 )
 from crescando.protocol.requests import ReadInterruptedError
+from crescando.protocol.result_block import Piece
 from crescando.schema import DataType
 from crescando.types import Position
 
@@ -58,6 +60,16 @@ def plan_statement(context: Context) -> Plan:
     return plan_query(context, tree)
 
 
+class _PlanLines(Answer, frozen=True, eq=False, gc=False):
+    """The result of EXPLAIN, which prints without truncation."""
+
+    def __repr__(self) -> str:
+        return "\n".join(self.column("plan"))
+
+    def _repr_html_(self) -> str:
+        return f"<pre>{escape(repr(self))}</pre>"
+
+
 class _Explain(Plan):
     def __init__(self, context: Context) -> None:
         super().__init__(context)
@@ -65,7 +77,8 @@ class _Explain(Plan):
 
     def run(self, run: Run, params: Params) -> Answer:
         lines = plan_statement(Context(run.desk.home, self._parsed, run.catalog())).explain(run, params)
-        return Answer.of(Position(0), ("plan",), [text_column(DataType.STRING, lines, None)])
+        piece = Piece.of((), ("plan",), (text_column(DataType.STRING, lines, None),))
+        return _PlanLines(Position(0), Position(0), piece)
 
 
 class Executor:

@@ -28,6 +28,7 @@ _PAIRS = frozenset({
     ("(", ")"), ("(", "order"), ("(", "where"), ("distinct", "from"), ("distinct", "on"),
     ("not", "between"), ("not", "ilike"), ("not", "in"), ("not", "like"),
 })
+_NEVER = frozenset({("asc", "desc"), ("or", "into"), ("all", ","), ("all", "from")})
 RESERVED = frozenset({
     *filter(str.isalpha, _CANNOT_BEGIN), "all", "any", "case", "cast", "collate", "cross", "default",
     "distinct", "false", "for", "inner", "into", "lateral", "not", "null", "outer", "select", "tablesample",
@@ -65,7 +66,7 @@ def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
         word, level = _word(tokens, at), levels[-1]
         if before in _NEEDS_MORE and word in _CANNOT_BEGIN and (before, word) not in _PAIRS:
             raise unexpected(text, token)
-        if before in ("asc", "desc") and word in ("asc", "desc"):
+        if (before, word) in _NEVER:
             raise syntax_error(text, token)
         if before == word == "value":
             raise syntax_error(text, token, "an operator or comma is missing")
@@ -85,6 +86,9 @@ def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
             if word == "," or (before == "select" and word in ("all", "distinct")):
                 level.item_start = tokens[at + 1].start
         if is_clause:
+            lacks_select = word == "from" and level.rank < 0 and not level.closer and before != "delete"
+            if lacks_select:
+                raise syntax_error(text, token, "expected SELECT ... FROM or DELETE FROM")
             if _RANKS[word] <= level.rank:
                 raise syntax_error(text, token, "the clause is repeated or out of order")
             level.rank = _RANKS[word]

@@ -192,7 +192,9 @@ class _TreeBuilder:
             if token.kind == "rows":
                 emit_wrapped()
             elif token.kind not in ("word", "keyword", "operator"):
-                emit(plain.get(token.kind, Type.NUMBER), unquoted(token))
+                emit(
+                    plain.get(token.kind, Type.STRING if before == "escape" else Type.NUMBER), unquoted(token)
+                )
             elif token.kind != "operator" and (before == "." or cursor.peek().text == "."):
                 emit(Type.VAR, _MASK + token.text)
                 word = ""
@@ -234,7 +236,8 @@ class _TreeBuilder:
         if node.key == "identifier":
             token = self._written.get(node.meta.get("start"))
             is_reserved = not node.quoted and node.this.lower() in RESERVED
-            if token is not None and (is_reserved or token.kind not in ("word", "quoted", "string")):
+            kinds = ("word", "quoted", "string") if node.parent.key == "alias" else ("word", "quoted")
+            if token is not None and (is_reserved or token.kind not in kinds):
                 raise unexpected(self._text, token)
             node.set("this", node.this.removeprefix(_MASK))
         elif node.key == "anonymous":

@@ -198,6 +198,10 @@ class _Select(Scope):
         return Scope(self.parsed, {}, None).expression(count) if count else Literal(1)
 
 
+def _sees_rows(node: Node) -> bool:
+    return node.key in ("where", "group") or (node.key == "anonymous" and node.this in AGGREGATES)
+
+
 def _has_aggregate(term: Expr) -> bool:
     is_aggregate = isinstance(term, Call) and term.op.startswith(_AGGREGATE)
     return is_aggregate or any(map(_has_aggregate, term.children()))
@@ -249,7 +253,9 @@ class _Groups:
             key = select.schema.primary_key
             if not key or any(repr(ColumnName(each)) not in self.keys for each in key):
                 uses = (
-                    x for x in select.node.dfs() if x.key == "column" and x.name.lower() == term.name.lower()
+                    x
+                    for x in select.node.dfs(prune=_sees_rows)
+                    if x.key == "column" and x.name.lower() == term.name.lower()
                 )
                 problem = f"column {term.name!r} must appear in GROUP BY or be used in an aggregate"
                 raise select.parsed.error(next(uses, select.node), problem)

@@ -124,7 +124,7 @@ class WriteScope(Scope):
     def _refuse_correlation(self, query: Node) -> None:
         """Name the problem. A reference that this misses fails as an unknown column of the subquery."""
         nodes = list(query.walk())
-        tables = [each for each in nodes if each.key == "table"]
+        tables = [each for each in nodes if each.key == "table" and each.this.key == "identifier"]
         labels = {each.alias_or_name.lower() for each in nodes if each.key in ("table", "tablealias")}
         catalog = self._context.catalog
         schemas = [catalog.get(resolve(name_of(self.parsed, each.this), tuple(catalog))) for each in tables]
