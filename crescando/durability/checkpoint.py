@@ -96,7 +96,9 @@ class CheckpointWriter:
                 f"{group}/{len(self._files):06}.parquet", piece.table, piece.load, types, 0, 0, 0
             )
             self._sink = pa.BufferOutputStream()
-            self._writer = pq.ParquetWriter(self._sink, rows.schema, use_dictionary=False)
+            self._writer = pq.ParquetWriter(
+                self._sink, rows.schema, use_dictionary=False, write_statistics=False
+            )
         self._writer.write_table(rows)
         self._file = replace(self._file, rows=self._file.rows + len(rows))
         if self._sink.tell() >= FILE_BYTES:

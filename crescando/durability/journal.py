@@ -6,6 +6,7 @@ that stops the engine is therefore never replayed.
 
 from __future__ import annotations
 
+from collections import Counter
 from collections.abc import Sequence
 
 from msgspec.structs import replace
@@ -16,7 +17,7 @@ from crescando.durability.convert import directory_of, event_of, state_of, state
 from crescando.durability.disk import Disk
 from crescando.durability.log import LogWriter, segment_path, segments
 from crescando.engine.base import Engine, Image, Results
-from crescando.engine.statement.load_steps import LoadStep, Stage
+from crescando.engine.statement.load_steps import Abort, Commit, LoadStep, Publish, Stage
 from crescando.engine.statement.operations import Entry, singles
 from crescando.engine.statement.shape import Operation, Shape
 from crescando.roles.storage.bulk.migration_worker import writes_of
@@ -44,6 +45,8 @@ class DiskJournal:
         self._record = stored.Record([], [])
         self._shapes: dict[int, tuple[int, Shape]] = {}
         self._logged_bytes = self._checkpoint_bytes = 0
+        self._staged_bytes: Counter[str] = Counter()
+        """The part of `_logged_bytes` that belongs to each open load."""
         self._replay_s = 0.0
         self._writing: tuple[CheckpointWriter, Image] | None = None
         self._next_piece = 0
@@ -91,9 +94,14 @@ class DiskJournal:
                 ]
             elif isinstance(work := entry.work, Stage) and (entry.sender, entry.number) not in failed:
                 rows = values_of(work.columns)
+                self._staged_bytes[work.load] += sum(
+                    x.data.nbytes + x.offsets.nbytes + x.heap.nbytes for x in rows
+                )
                 logged.append(
                     stored.Chunk(entry.position, work.load, work.partition, work.attempt, work.chunk, rows)
                 )
+            elif isinstance(work, (Commit, Publish, Abort)):
+                del self._staged_bytes[work.load]
 
     def commit(self, took_s: float) -> JournalStatus:
         n_bytes = self._flush()
@@ -101,7 +109,9 @@ class DiskJournal:
             self._replay_s += took_s
         # At twice the log's pace a checkpoint finishes under any load.
         self._continue_checkpoint(max(1, 2 * n_bytes))
-        is_long = self._logged_bytes > max(self._settings.checkpoint_bytes, self._checkpoint_bytes)
+        # A checkpoint during a load would only copy its staged rows again.
+        settled_bytes = self._logged_bytes - sum(self._staged_bytes.values())
+        is_long = settled_bytes > max(self._settings.checkpoint_bytes, self._checkpoint_bytes)
         return JournalStatus(
             is_writing=self._writing is not None,
             is_due=is_long or self._replay_s > self._settings.checkpoint_s,
@@ -146,6 +156,7 @@ class DiskJournal:
         manifest = stored.Manifest(self._log.number, self._position, self._state, merged(held))
         self._writing = CheckpointWriter(self._disk, self._folder, manifest), engine.image(held)
         self._next_piece, self._logged_bytes, self._replay_s = 0, 0, 0.0
+        self._staged_bytes.clear()
 
     def _continue_checkpoint(self, n_bytes: int) -> None:
         if self._writing is None:

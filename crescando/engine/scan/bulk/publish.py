@@ -16,7 +16,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Errors, Value, concatenate
 from crescando.engine.load_state import Rejected, part_of, tell
 from crescando.engine.scan.match.row_errors import Failures
-from crescando.engine.scan.write.inserts import KeyIndex, key_words
+from crescando.engine.scan.write.inserts import KeyIndex, fingerprint, key_words
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
     Begin,
@@ -206,8 +206,8 @@ def drop_losers(hidden: Hidden, winners: Iterable[tuple[int, int]]) -> None:
 
 def seal(table: Table, hidden: Hidden, shares: Shares) -> None:
     """Reserve the keys of hidden rows, and drop and tell those that clash."""
-    staged = _Staged(hidden)
-    if table.schema.primary_key and staged.n_rows:
+    if _may_conflict(table, hidden):
+        staged = _Staged(hidden)
         keys = _Keys(table, staged, is_first=True)
         index = keys.index()
         causes = np.zeros(keys.n_keys, np.uint8)
@@ -235,12 +235,25 @@ def show(table: Table, hidden: Hidden, begin: Begin, shares: Shares) -> None:
         shares.add_segments(LoadCount.DELETED, table)
         for arc in table.segments:
             arc.clear()
-    staged = _Staged(hidden)
-    if not table.schema.primary_key:
+    if begin.write in (LoadWrite.INSERT, LoadWrite.OVERWRITE) and not _may_conflict(table, hidden):
         shares.add_segments(LoadCount.INSERTED, hidden)
         _hang_over(table, hidden)
-    elif staged.n_rows:
-        _show_keyed(table, hidden, staged, begin, shares)
+    elif hidden.n_rows:
+        _show_keyed(table, hidden, _Staged(hidden), begin, shares)
+
+
+def _may_conflict(table: Table, hidden: Hidden) -> bool:
+    """Whether a staged key may be a duplicate; a table's first load thus needs no key index."""
+    if not table.schema.primary_key or not hidden.n_rows:
+        return False
+    if table.n_rows or any(other.is_sealed for other in table.hidden.values()):
+        return True
+    words, done = np.empty(hidden.n_stored, np.int64), 0
+    for block in hidden.blocks(BLOCK_ROWS):
+        words[done : done + block.n_rows] = fingerprint([key_words(block.column(x)) for x in table.key_ids])
+        done += block.n_rows
+    words.sort()
+    return bool((words[1:] == words[:-1]).any())
 
 
 def _show_keyed(table: Table, hidden: Hidden, staged: _Staged, begin: Begin, shares: Shares) -> None:

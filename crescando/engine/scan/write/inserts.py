@@ -317,7 +317,7 @@ class KeyIndex:
         if positions is not None:
             self._words.append(positions.view(np.int64))
         self._n_keys = len(self._words[0])
-        self._index = PointIndex(_fingerprint(self._words), np.arange(self._n_keys))
+        self._index = PointIndex(fingerprint(self._words), np.arange(self._n_keys))
 
     def find(self, block: Block) -> tuple[I64, I64]:
         """Give the living rows of a block that have one of the keys, and which; no row comes twice."""
@@ -326,7 +326,7 @@ class KeyIndex:
         words = [key_words(block.column(key)) for key in self._key_ids]
         if len(words) < len(self._words):
             words.append(block.positions().view(np.int64))
-        pairs = list(self._index.probe(_fingerprint(words)))
+        pairs = list(self._index.probe(fingerprint(words)))
         if not pairs:
             return _NOTHING, _NOTHING
         rows = np.concatenate([pair[0] for pair in pairs])
@@ -366,7 +366,7 @@ def key_words(key: Value) -> I64:
     return order_keys(key.data)
 
 
-def _fingerprint(words: list[Any]) -> I64:
+def fingerprint(words: list[Any]) -> I64:
     """Give one integer per key; unequal keys may share it unless the key is one column."""
     if len(words) == 1:
         single: I64 = words[0]

@@ -1,0 +1,59 @@
+"""Checkpoints that overlap schema changes and loads."""
+
+import shutil
+import threading
+
+import pytest
+
+import crescando
+from crescando.durability.journal import DiskJournal
+from crescando.spec import ClusterSpec, Durability
+from tests.durability.sample import stage
+from tests.nodes.clusters import until
+
+
+@pytest.mark.parametrize("engine", ["scan", "kv"])
+def test_columns_change_while_a_checkpoint_is_written(tmp_path, monkeypatch, engine):
+    live, begun, resume = tmp_path / "live", threading.Event(), threading.Event()
+    proceed = DiskJournal._continue_checkpoint
+
+    def paused(journal, n_bytes):
+        if resume.is_set():
+            proceed(journal, n_bytes)
+        elif journal._writing is not None:
+            begun.set()
+
+    with crescando.open(live, engine=engine, timeout_s=60) as store:
+        row = {"k": [1], "a": ["x"], "b": ["y"]}
+        table = store.create_table("t", like=row, primary_key="k")
+        table.insert(row).result()
+        monkeypatch.setattr(DiskJournal, "_continue_checkpoint", paused)
+        checkpoint = threading.Thread(target=store.cluster.checkpoint)
+        checkpoint.start()
+        try:
+            assert begun.wait(60)
+            table.drop_column("a")
+            table.rename_column("k", "a")
+            table.add_column("k", "int8")
+            table.update(None, "k = 5").result()
+            shutil.copytree(live, tmp_path / "during")
+        finally:
+            resume.set()
+            checkpoint.join()
+        shutil.copytree(live, tmp_path / "after")
+    for crashed in ("during", "after"):
+        with crescando.open(tmp_path / crashed, engine=engine, timeout_s=60) as store:
+            assert store.table("t").select(where="a = 1").dicts() == [{"a": 1, "b": "y", "k": 5}]
+
+
+def test_staged_rows_count_towards_a_checkpoint_once_their_load_ends(tmp_path):
+    spec = ClusterSpec(durability=Durability(checkpoint_bytes=20_000, checkpoint_s=3600))
+    with crescando.open(tmp_path, spec=spec, timeout_s=60) as store:
+        table = store.create_table("t", like={"k": [1]}, primary_key="k")
+        (folder,) = tmp_path.glob("generation-*/*")
+        load = store.begin_load("t", job="j")
+        receipt = stage(store, load, 0, {"k": list(range(10_000))})
+        assert table.count() == 0
+        assert not (folder / "log-000002").exists()
+        load.commit([receipt])
+        until((folder / "log-000002").exists, "a checkpoint begins")
