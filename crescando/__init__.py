@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from crescando.cluster.embedded import open
     from crescando.cluster.remote import connect, connect_async
     from crescando.durability.backup import backup, restore
+    from crescando.files import export_file, load_file
 
 __version__ = "0.1.0"
 
@@ -71,9 +72,11 @@ __all__ = [
     "connect",
     "connect_async",
     "errors",
+    "export_file",
     "expr",
     "functions",
     "lit",
+    "load_file",
     "open",
     "param",
     "plugin",
@@ -97,4 +100,8 @@ def __getattr__(name: str) -> Any:
         from crescando.durability import backup as backups
 
         return getattr(backups, name)
+    if name in ("load_file", "export_file"):
+        from crescando import files
+
+        return getattr(files, name)
     return old_names(__name__)(name)

@@ -122,6 +122,11 @@ def _check_place(path: str, name: str) -> Iterator[Fault]:
 def _check_lazy(path: str, found: list[Import]) -> Iterator[Fault]:
     for item in found:
         package = item.module.partition(".")[0]
+        # crescando.files is built on pyarrow, so the rule applies to that package as a whole.
+        if item.module.startswith("crescando.files"):
+            package = "pyarrow"
+        if package == "pyarrow" and path.startswith("crescando/files/"):
+            continue
         if package in LAZY and not item.lazy:
             yield Fault(
                 path, item.line, "lazy", f"{package} is optional or slow to load; import it inside a function"

@@ -16,8 +16,8 @@ from numpy.typing import NDArray
 
 from crescando.client.data.columns import null_column, take
 from crescando.client.data.intake import Intake, take_in
-from crescando.client.execution.inserts import ROWS_MAX
-from crescando.engine.statement.partition import ring_positions, with_positions
+from crescando.client.execution.inserts import ROWS_MAX, place_rows
+from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
 from crescando.errors import StatementError, TypeMismatchError
@@ -93,7 +93,10 @@ class Chunks:
         if not n_rows:
             return
         columns = tuple(Column.join(some) for some in zip(*waiting, strict=True))
-        positions = ring_positions(self.schema, columns[self._key])
+        positions = place_rows(self.schema, [each.name for each in self._definitions], columns)
+        if not self.schema.partition_key:
+            # Any row may take any position. In ascending order, each chunk is a slice.
+            positions.sort()
         columns = with_positions(self.schema, columns, positions)
         order = np.argsort(positions, kind="stable")
         for part in _cut(order, positions[order], np.array(sorted(borders), np.uint64)):
@@ -103,15 +106,15 @@ class Chunks:
         """Forget what waits."""
         self._waiting, self._n_rows, self._n_bytes = [], 0, 0
 
-    @property
-    def _key(self) -> int:
-        names = [definition.name for definition in self._definitions]
-        return names.index(self.schema.partition_key)
-
     def _chunks_of(
         self, columns: tuple[Column, ...], positions: NDArray[np.uint64], rows: NDArray[np.int64]
     ) -> Iterator[Chunk]:
-        taken = tuple(take(column, rows) for column in columns)
+        start, stop = int(rows[0]), int(rows[-1]) + 1
+        is_slice = stop - start == len(rows)
+        taken = tuple(
+            column.slice(start, stop) if is_slice and not column.type.is_textual else take(column, rows)
+            for column in columns
+        )
         payload = encode_parameters(self._shape, taken)
         if len(payload) <= CHUNK_BYTES_MAX:
             yield Chunk(len(rows), ranges_of_positions(positions[rows]), payload)

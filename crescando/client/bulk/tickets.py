@@ -53,6 +53,8 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
         Seconds without progress after which the load is aborted.
     is_committed : bool
         Whether the job has already committed this epoch, leaving nothing to stage.
+    schema : TableSchema or None
+        The table's schema when the load began. Rows use its column names, even after a rename.
     """
 
     load: LoadId
@@ -66,6 +68,7 @@ class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/
     columns: tuple[str, ...]
     lease_s: float
     is_committed: bool = False
+    schema: TableSchema | None = None
 
     def encode(self) -> bytes:
         """Serialise the ticket to bytes."""

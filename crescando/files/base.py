@@ -1,0 +1,129 @@
+"""The options, batches and string conventions that readers and writers share."""
+
+from __future__ import annotations
+
+import re
+import unicodedata
+from collections.abc import Collection, Iterable, Mapping
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+import numpy as np
+import pyarrow.compute as pc
+from numpy.typing import NDArray
+
+from crescando.schema import DataType
+
+Mask = NDArray[np.bool_]
+Indices = NDArray[Any]
+
+NULL = "\\N"
+"""Unquoted, this is NULL in a column of any type."""
+
+MARKERS = (NULL, "NA", "N/A", "n/a", "#N/A", "<NA>", "NULL", "null", "None", "NaT")
+"""Common spellings of a missing value. In a string column they can also be data."""
+
+SPACES = " \t\xa0"
+
+FORMULA = "'*(?:[\t\r\n]|[ \xa0]*[-=+@－＝＋＠])"
+"""The start of a string that export prefixes with an apostrophe. ``'*`` makes that reversible."""
+
+TOTAL = r"(?i:(?:grand |sub-?)?total[se]?|totaal|sum|summe|gesamt(?:summe|ergebnis)?|insgesamt) ?:?"
+
+
+@dataclass(frozen=True, slots=True)
+class Options:
+    """The validated options of `load_file`."""
+
+    key: tuple[str, ...]
+    types: Mapping[str, DataType]
+    ignore: tuple[str, ...]
+    delimiter: str | None
+    quote: str
+    header: bool | None
+    names: tuple[str, ...]
+    skip: int | None
+    skip_footer: int | None
+    null: tuple[str, ...] | None
+    decimal: str | None
+    date_order: str | None
+    date_formats: Mapping[str, str]
+    timezone: str | None
+    raw: bool
+
+
+@dataclass(slots=True)
+class Findings:
+    """Messages for the report, keyed by topic so that a second pass does not repeat them."""
+
+    notes: dict[object, str] = field(default_factory=dict)
+    warnings: dict[object, str] = field(default_factory=dict)
+
+
+class Cells(NamedTuple):
+    """Dictionary-encoded fields, so that each distinct string is parsed once. Unquoted ``""`` is NULL."""
+
+    values: Any
+    quoted: Mask
+    codes: Indices
+
+    def first(self, chosen: Indices) -> tuple[int, str]:
+        """Return the first row that has one of the chosen values, and that value."""
+        mask = np.zeros(len(self.values), np.bool_)
+        mask[chosen] = True
+        row = int(mask[self.codes].argmax())
+        return row, self.values[int(self.codes[row])].as_py()
+
+
+class Batch(NamedTuple):
+    """Consecutive rows with their line numbers. Columns are `Cells`, or Arrow arrays once typed."""
+
+    columns: dict[str, Any]
+    lines: Indices
+
+
+def as_numpy(array: Any) -> NDArray[Any]:
+    """Convert an Arrow array without nulls."""
+    return np.asarray(array.to_numpy(zero_copy_only=False))
+
+
+def matches(strings: Any, pattern: str) -> Mask:
+    """Return which strings match `pattern` completely."""
+    return as_numpy(pc.match_substring_regex(strings, f"(?s)^(?:{pattern})$"))
+
+
+def shown(value: str) -> str:
+    """Quote a value for a message."""
+    return repr(value if len(value) <= 60 else value[:59] + "…")
+
+
+def plain_name(name: str) -> str:
+    """Return the column name for an unquoted header field."""
+    return "_".join(unicodedata.normalize("NFC", name).lower().split())
+
+
+def find_name(name: str, known: Collection[str]) -> str | None:
+    """Return the exact match, or else the only one that differs just in case and word separators."""
+    if name in known:
+        return name
+    for ignored in (r"\s", r"[\s_-]"):
+        wanted, *folded = (
+            re.sub(ignored, "", unicodedata.normalize("NFKC", each).casefold()) for each in (name, *known)
+        )
+        if folded.count(wanted) == 1:
+            return list(known)[folded.index(wanted)]
+    return None
+
+
+def unique_names(names: Iterable[str]) -> list[str]:
+    """Number repeated names: ``a``, ``a_2``."""
+    given = list(names)
+    reserved = set(given)
+    unique: dict[str, None] = {}
+    for name in given:
+        candidate, number = name, 1
+        while candidate in unique or (number > 1 and candidate in reserved):
+            number += 1
+            candidate = f"{name}_{number}"
+        unique[candidate] = None
+    return list(unique)

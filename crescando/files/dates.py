@@ -1,0 +1,121 @@
+"""Recognition and conversion of dates and timestamps."""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from contextlib import suppress
+from datetime import UTC, datetime, timedelta
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pyarrow as pa
+
+from crescando.files.base import Indices, as_numpy, matches
+
+KINDS = ("date", "naive", "zoned")
+"""Every recognized value has one of these forms.
+
+A numeric date that ends with the year also has a form for its order: ``dmy`` or ``mdy`` if only one is
+valid, and otherwise ``either``, or ``dotted`` for the conventionally day-first 03.04.2024.
+"""
+
+_DAY = r"[1-8]\d{3}-\d\d-\d\d"
+_CLOCK = r"[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?"
+_ISO = {
+    "date": (_DAY, None),
+    "naive": (_DAY + _CLOCK, None),
+    "zoned": (_DAY + _CLOCK + r"(?:Z|[-+]\d\d(?::?\d\d)?)", "UTC"),
+}
+_TIME = (
+    r"(?:(?:T|,? +)(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,6})0*)?)?"
+    r"(?:[ \u202f]?(?P<half>[AP]M))? ?(?P<zone>Z|UTC|GMT|[-+]\d\d(?::?[0-5]\d)?)?)?"
+)
+_WEEKDAY = r"(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]*,? )?"
+_SPELLINGS = [
+    re.compile(day + _TIME, re.ASCII | re.IGNORECASE)
+    for day in (
+        r"(?P<year>\d{4})([-/.])(?P<month>\d\d?)\2(?P<day>\d\d?)",
+        r"(?P<day>\d\d?)(?P<separator>[-/.])(?P<month>\d\d?)\2(?P<year>[12]\d{3}|9999|0001)",
+        _WEEKDAY + r"(?P<day>\d\d?)(?:\.? |[-/])(?P<month>[a-z]{3,9})[.,]?[-/ ](?P<year>\d{4})",
+        _WEEKDAY + r"(?P<month>[a-z]{3,9})\.? (?P<day>\d\d?)(?:st|nd|rd|th)?,? (?P<year>\d{4})",
+    )
+]
+_NAMES = "january february march april may june july august september october november december"
+_MONTHS = {name[:n]: month for month, name in enumerate(_NAMES.split(), 1) for n in (3, 9)} | {"sept": 9}
+_EPOCH, _MICROSECOND = datetime(1970, 1, 1, tzinfo=UTC), timedelta(microseconds=1)
+_FAILURES_MAX = 100
+
+
+def recognize(strings: Any, pattern: str | None) -> tuple[dict[str, Indices], Indices]:
+    """Return the indices of each form, and the values in microseconds: day first, then month first.
+
+    `pattern` is a ``strptime`` format that replaces the built-in spellings.
+    """
+    forms: dict[str, list[int]] = defaultdict(list)
+    micros, rest = np.zeros((2, len(strings)), np.int64), np.ones(len(strings), np.bool_)
+    for kind, (spelling, zone) in ({} if pattern else _ISO).items():
+        if rest.any() and len(found := np.flatnonzero(matches(strings, spelling))):
+            with suppress(pa.ArrowInvalid):
+                micros[:, found] = as_numpy(strings.take(found).cast(pa.timestamp("us", zone)).cast("int64"))
+                forms[kind], rest[found] = found.tolist(), False
+    n_failed = 0
+    for index in np.flatnonzero(rest).tolist():
+        string = strings[index].as_py()
+        try:
+            names, moments = _parse_as(string, pattern) if pattern else _parse(string)
+            micros[:, index] = [_micros(moment) for moment in moments]
+        except (ValueError, OverflowError):
+            # One failure decides the column's type; a few more show whether it is an outlier.
+            if (n_failed := n_failed + 1) > _FAILURES_MAX:
+                break
+            continue
+        for name in names:
+            forms[name].append(index)
+    return {name: np.array(indices) for name, indices in forms.items()}, micros
+
+
+def localize(micros: Indices, zone: str | None) -> Indices:
+    """Convert local times to UTC. Raises ValueError for a time that a clock change skips or repeats."""
+    if zone in (None, "UTC"):
+        return micros
+    # zoneinfo applies a zone's recurring rule after its last listed transition.
+    epoch, offsets = _EPOCH.replace(tzinfo=ZoneInfo(str(zone))), []
+    for value in micros.tolist():
+        moment = epoch + value * _MICROSECOND
+        if moment.utcoffset() != moment.replace(fold=1).utcoffset():
+            raise ValueError
+        offsets.append(moment.utcoffset() // _MICROSECOND)
+    return micros - np.array(offsets, np.int64)
+
+
+def _micros(moment: datetime) -> int:
+    return (
+        (moment.astimezone(UTC) if moment.tzinfo else moment.replace(tzinfo=UTC)) - _EPOCH
+    ) // _MICROSECOND
+
+
+def _parse_as(string: str, pattern: str) -> tuple[list[str], list[datetime]]:
+    moment = datetime.strptime(string, pattern)
+    return ["zoned" if moment.tzinfo else "naive" if re.search("%[HIMSfXc]", pattern) else "date"], [moment]
+
+
+def _parse(string: str) -> tuple[list[str], list[datetime]]:
+    found = next(filter(None, (spelling.fullmatch(string) for spelling in _SPELLINGS)), None)
+    if found is None:
+        raise ValueError
+    day, month = int(found["day"]), _MONTHS.get(found["month"].lower()) or int(found["month"])
+    hour, zone = int(found["hour"] or 0), found["zone"] or ""
+    if found["half"]:
+        if not 1 <= hour <= 12:
+            raise ValueError
+        hour = hour % 12 + 12 * (found["half"].upper() == "PM")
+    names, orders = ["zoned" if zone else "naive" if found["hour"] else "date"], [(month, day)]
+    if "separator" in found.re.groupindex and day != month:
+        orders = [order for order in ((month, day), (day, month)) if order[0] <= 12] or orders
+        undecided = "dotted" if found["separator"] == "." else "either"
+        names.append("dmy" if day > 12 else "mdy" if month > 12 else undecided)
+    time = f"{hour:02}:{found['minute'] or '00'}:{found['second'] or '00'}.{found['fraction'] or 0}"
+    time += "Z" if zone.isalpha() else zone
+    return names, [datetime.fromisoformat(f"{found['year']}-{m:02}-{d:02}T{time}") for m, d in orders]

@@ -1,0 +1,270 @@
+"""Export of a table or query result.
+
+Arrow's compute functions format the rows. Its CSV writer quotes either all strings or none and writes 1.0
+as 1, which would not load back as the same table, and it has no JSON writer.
+"""
+
+from __future__ import annotations
+
+import bz2
+import gzip
+import lzma
+import os
+import re
+import stat
+import sys
+import uuid
+import zipfile
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from dataclasses import dataclass
+from itertools import chain
+from pathlib import Path
+from typing import IO, Any
+
+import msgspec
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from crescando.client.data.answer import Answer
+from crescando.client.store import Session
+from crescando.client.table import Table
+from crescando.errors import FileError
+from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
+from crescando.files.source import FORMATS, format_of, local_path
+
+_BATCH_BYTES = 4 << 20
+_NEEDS_QUOTES = (
+    rf"[,;|\t\r\n\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)|^[-+−]?\.?\d[-+\d.eE'’\pZ]*$"
+    rf"|^(?:|{TOTAL}|(?i:true|false|[-+]?(?:nan|inf|infinity))|{'|'.join(MARKERS[1:])}|\\N)$"
+)
+"""Strings that a reader could take for structure, NULL or another type."""
+
+
+@dataclass(frozen=True, slots=True)
+class ExportReport:
+    """The result of `export_file`.
+
+    Attributes
+    ----------
+    rows : int
+        The number of rows written.
+    position : int
+        The log position at which they were read.
+    """
+
+    rows: int
+    position: int
+
+
+def export_file(
+    store: Session,
+    table: str | Table | Answer,
+    path: str | os.PathLike[str],
+    *,
+    format: str | None = None,
+    raw: bool = False,
+    progress: Callable[[int], None] | None = None,
+) -> ExportReport:
+    """Write a table, as of one log position, or a query result to a file, replacing it atomically.
+
+    Parameters
+    ----------
+    store : Session
+        A store or one of its sessions.
+    table : str, Table or Answer
+        What to export. A table is streamed, in unspecified order.
+    path : str or path
+        A local file, or ``"-"`` for standard output. The suffix ``.gz``, ``.bz2``, ``.xz``, ``.zst`` or
+        ``.zip`` compresses it.
+    format : str, optional
+        ``"csv"``, ``"tsv"``, ``"jsonl"`` or ``"parquet"``. By default the file name determines it.
+    raw : bool
+        In CSV and TSV, do not escape formulas or mark rows that are entirely NULL.
+    progress : callable, optional
+        Called with the number of rows written so far.
+
+    Raises
+    ------
+    FileError
+        If the format is unknown or the file cannot be written. An existing file is unchanged.
+    UnknownTableError
+        If the table does not exist.
+    """
+    name = local_path(path)
+    named, compression = format_of(name)
+    format = format or named or ("csv" if name == "-" else "")
+    _check_format(format, name)
+    if not isinstance(table, str | Table | Answer):
+        raise FileError(f"expected a table name, Table or Answer to export, not {type(table).__name__}")
+    n_rows = 0
+
+    def tables(pages: Iterable[Answer]) -> Iterator[Any]:
+        nonlocal n_rows
+        for page in pages:
+            yield page.to_arrow()
+            n_rows += len(page)
+            if progress:
+                progress(n_rows)
+
+    with ExitStack() as stack:
+        pages: Iterable[Answer]
+        if isinstance(table, Answer):
+            position, pages = int(table.position), [table]
+        else:
+            table = table if isinstance(table, str) else table.name
+            pinned = stack.enter_context(store.pin(table))
+            position = pinned.position
+            pages = (page for part in pinned.parts(table) for page in store.read_pinned(pinned.ticket, part))
+        try:
+            with _replacing(name) as file, _compressing(file, compression, Path(name).stem) as stream:
+                _write(tables(pages), stream, format, raw, marks_empty=not raw)
+        except BrokenPipeError:
+            raise
+        except OSError as error:
+            raise FileError(f"cannot write the file: {error.strerror or error}", path=name) from error
+    return ExportReport(n_rows, position)
+
+
+def write_answer(answer: Answer, stream: IO[bytes], format: str, *, raw: bool = False) -> None:
+    """Write a query result to a binary stream. `format` and `raw` are as for `export_file`."""
+    _check_format(format, "")
+    _write(iter([answer.to_arrow()]), stream, format, raw, marks_empty=False)
+
+
+def _check_format(format: str, path: str) -> None:
+    if format not in FORMATS:
+        raise FileError(f"unknown format; use one of {', '.join(FORMATS)} as suffix or --format", path=path)
+
+
+@contextmanager
+def _replacing(name: str) -> Iterator[IO[bytes]]:
+    if name == "-":
+        yield sys.stdout.buffer
+        return
+    if os.path.exists(name) and (not os.path.isfile(name) or re.match("/dev/(std|fd/)", name)):
+        with open(name, "ab") as file:  # A pipe or device must not be replaced.
+            yield file
+        return
+    path = Path(os.path.realpath(name))
+    temporary = path.with_name(f".crescando-{uuid.uuid4().hex}.tmp")
+    try:
+        with temporary.open("xb") as file:
+            with suppress(FileNotFoundError):
+                temporary.chmod(stat.S_IMODE(path.stat().st_mode))
+            yield file
+            file.flush()
+            os.fsync(file.fileno())
+        temporary.replace(path)
+    finally:
+        temporary.unlink(missing_ok=True)
+
+
+@contextmanager
+def _compressing(file: IO[bytes], compression: str | None, member: str) -> Iterator[Any]:
+    with ExitStack() as stack:
+        match compression:
+            case "gzip":
+                yield stack.enter_context(gzip.GzipFile(member, "wb", 6, file))
+            case "bz2":
+                yield stack.enter_context(bz2.open(file, "wb"))
+            case "xz":
+                yield stack.enter_context(lzma.open(file, "wb"))
+            case "zstd":
+                # Arrow closes the stream that it wraps.
+                inner = stack.enter_context(open(file.fileno(), "wb", closefd=False))
+                yield stack.enter_context(pa.CompressedOutputStream(inner, "zstd"))
+            case "zip":
+                archive = stack.enter_context(zipfile.ZipFile(file, "w", zipfile.ZIP_DEFLATED))
+                yield stack.enter_context(archive.open(member, "w", force_zip64=True))
+            case _:
+                yield file
+
+
+def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_empty: bool) -> None:
+    first = next(tables)
+    names, tables = unique_names(first.column_names), chain([first], tables)
+    if format == "parquet":
+        import pyarrow.parquet as pq
+
+        schema = first.rename_columns(names).schema
+        with pq.ParquetWriter(stream, schema, write_page_checksum=True) as writer:
+            for table in tables:
+                writer.write_table(table.rename_columns(names))
+        return
+    delimiter = "," if format == "csv" else "\t"
+    if format != "jsonl":
+        names = first.column_names
+        exact = pa.array([name != plain_name(name) or name[:1].isdigit() for name in names])
+        stream.write((delimiter.join(_csv_strings(pa.array(names), raw, exact).to_pylist()) + "\n").encode())
+    for table in tables:
+        for batch in table.to_batches(1 + _BATCH_BYTES * len(table) // max(1, table.nbytes)):
+            columns = [x.cast(pa.string()) if x.type == pa.large_string() else x for x in batch.columns]
+            if format == "jsonl":
+                parts = []
+                for index, (name, column) in enumerate(zip(names, columns, strict=True)):
+                    parts += [
+                        f"{',' if index else '{'}{_json(name)}:",
+                        _json_values(column).fill_null("null"),
+                    ]
+                lines = _concat(*parts, "}")
+            else:
+                fields = (_csv_strings(x, raw) if x.type == pa.string() else _spell(x) for x in columns)
+                lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
+                if marks_empty:
+                    # Loading skips a row of empty fields.
+                    empty = delimiter * (len(names) - 1)
+                    lines = pc.if_else(pc.equal(lines, empty), NULL + empty, lines)
+            if len(lines):
+                joined = pc.binary_join(pa.ListArray.from_arrays([0, len(lines)], lines), "\n")
+                stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
+
+
+def _concat(*parts: Any) -> Any:
+    return pc.binary_join_element_wise(*parts, "")
+
+
+def _spell(array: Any) -> Any:
+    """Format values other than strings."""
+    kind = array.type
+    if kind in (pa.binary(), pa.large_binary()):
+        return _mapped(array, lambda value: "\\x" + value.hex())
+    if pa.types.is_timestamp(kind):
+        strings = pc.replace_substring(array.cast(pa.timestamp("us")).cast(pa.string()), ".000000", "")
+        return _concat(pc.replace_substring(strings, " ", "T"), "Z" if kind.tz else "")
+    strings = array.cast(pa.string())
+    if pa.types.is_floating(kind):
+        strings = pc.if_else(
+            pc.ascii_is_decimal(pc.ascii_ltrim(strings, "-")), _concat(strings, ".0"), strings
+        )
+        return pc.replace_substring(pc.replace_substring(strings, "nan", "NaN"), "inf", "Infinity")
+    if pa.types.is_decimal(kind) and pc.any(pc.match_substring(strings, "E")).as_py():
+        return _mapped(array, "{:f}".format)
+    return strings
+
+
+def _csv_strings(strings: Any, raw: bool, always_quoted: Any = False) -> Any:
+    if not raw:
+        strings = pc.if_else(pc.match_substring_regex(strings, "^" + FORMULA), _concat("'", strings), strings)
+    quoted = pc.or_(pc.match_substring_regex(strings, _NEEDS_QUOTES), always_quoted)
+    return pc.if_else(quoted, _concat('"', pc.replace_substring(strings, '"', '""'), '"'), strings)
+
+
+def _json_values(array: Any) -> Any:
+    kind = array.type
+    strings = array if kind == pa.string() else _spell(array)
+    if pa.types.is_floating(kind):
+        return pc.if_else(pc.is_finite(array), strings, _concat('"', strings, '"'))
+    if pa.types.is_integer(kind) or pa.types.is_decimal(kind) or kind == pa.bool_():
+        return strings
+    if pc.any(pc.match_substring_regex(strings, r'["\\\x00-\x1f]')).as_py():
+        return _mapped(strings, _json)
+    return _concat('"', strings, '"')
+
+
+def _json(string: str) -> str:
+    return msgspec.json.encode(string).decode()
+
+
+def _mapped(array: Any, spell: Callable[[Any], str]) -> Any:
+    return pa.array([None if value is None else spell(value) for value in array.to_pylist()], pa.string())

@@ -1,0 +1,345 @@
+"""Type inference for formats that store values as strings.
+
+Every value contributes to its column's profile, and rules are derived from the profiles after each batch.
+The final rules therefore depend on the whole file and not on a sample.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterable
+from typing import Any
+
+import pyarrow as pa
+
+from crescando.errors import FileError
+from crescando.files import dates, numbers
+from crescando.files.base import MARKERS, NULL, Batch, Findings, Indices, Options, matches, shown
+from crescando.files.columns import Columns, first_failure
+from crescando.files.delimited import DelimitedReader
+from crescando.files.fields import Fields, Rule
+from crescando.files.jsonlines import JsonReader
+from crescando.schema import DIGITS_MAX, DataType, TableSchema
+
+_FAMILIES = (
+    dict.fromkeys(numbers.FORMS, "number")
+    | dict.fromkeys(dates.KINDS, "date")
+    | {"bool": "Boolean", "bytes": "hexadecimal string"}
+    | dict.fromkeys(("other", "short year", "decorated"), "")
+)
+_CHANGES = {"spaces": "spaces around strings", "apostrophes": "apostrophes that escape formulas"}
+
+
+class _Profile:
+    """What is known about a column. `facts` maps each form or property to its first line and value."""
+
+    def __init__(self, name: str, declared: DataType | None, date_format: str | None) -> None:
+        self.name, self.declared, self.date_format = name, declared, date_format
+        self.facts: dict[str, tuple[int, str]] = {}
+        self.markers: dict[tuple[str, bool], int] = {}
+        self.families: Counter[str] = Counter()
+        self.whole = self.scale = 0
+
+    def observe(self, fields: Fields) -> None:
+        for key in fields.markers.keys() - self.markers.keys():
+            self.markers[key] = fields.example(fields.markers[key])[0]
+        present = fields.present
+        quoted = fields.cells.quoted[present]
+        self._add("unquoted", fields, present[~quoted])
+        self._add("quoted", fields, present[quoted])
+        if self.declared is not DataType.STRING and (self.is_declared or "other" not in self.facts):
+            fields.classify(self.declared, self.date_format)
+        for name, indices in fields.forms.items():
+            self._add(name, fields, indices)
+            if name in _FAMILIES:
+                self.families[_FAMILIES[name]] += len(indices)
+            if name in numbers.FORMS:
+                self._measure(fields, name, indices)
+        if "code" not in self.facts and (self.declared is DataType.STRING or "other" in self.facts):
+            self._add("code", fields, present[matches(fields.trimmed, "[A-Z]{2}")[present]])
+
+    @property
+    def is_declared(self) -> bool:
+        return bool(self.declared or self.date_format)
+
+    def _measure(self, fields: Fields, name: str, indices: Indices) -> None:
+        form, strings = numbers.FORMS[name], fields.trimmed.take(indices)
+        if name != "1":
+            strings = numbers.plain(strings, form.mark or numbers.AMBIGUOUS.get(name, "."))
+        whole, scale = numbers.digits(strings)
+        self.whole, self.scale = max(self.whole, whole), max(self.scale, scale)
+        if not form.is_whole and "exponent" not in self.facts:
+            self._add("exponent", fields, indices[~matches(strings, r"[-\d.]*")])
+        if "inexact" not in self.facts and (whole + scale > 15 or "exponent" in self.facts):
+            self._add("inexact", fields, indices[numbers.inexact(strings)])
+        if form.is_whole and whole > 18 and "huge" not in self.facts:
+            try:
+                strings.cast(pa.int64())
+            except pa.ArrowInvalid:
+                first = first_failure(lambda some: some.cast(pa.int64()), strings)
+                self._add("huge", fields, indices[first : first + 1])
+
+    def _add(self, fact: str, fields: Fields, indices: Indices) -> None:
+        if len(indices) and fact not in self.facts:
+            self.facts[fact] = fields.example(indices)
+
+    def having(self, facts: Iterable[str]) -> list[str]:
+        """Return those of `facts` that hold, in the order of their first lines."""
+        return sorted((fact for fact in facts if fact in self.facts), key=self.facts.__getitem__)
+
+    def about(self, fact: str, problem: str) -> FileError:
+        """Return a message about the first value with a fact."""
+        line, value = self.facts[fact]
+        return FileError(f"{shown(value)} {problem}", line, self.name)
+
+    def marks(self) -> dict[str, str]:
+        """Return the decimal separators that the values prove, each with the first form that does."""
+        marks: dict[str, str] = {}
+        for name in self.having(numbers.FORMS):
+            if mark := numbers.FORMS[name].mark:
+                marks.setdefault(mark, name)
+        return marks
+
+
+class StringInput:
+    """Turns a reader's strings into typed batches."""
+
+    def __init__(
+        self, reader: DelimitedReader | JsonReader, columns: Columns, options: Options, findings: Findings
+    ) -> None:
+        self.batches = reader.batches
+        self._columns, self._options, self._findings = columns, options, findings
+        self._layout = reader.layout if isinstance(reader, DelimitedReader) else None
+        self._delimiter = self._layout.delimiter if self._layout else ","
+        self._profiles: dict[str, _Profile] = {}
+        self._rules: dict[str, Rule] = {}
+        self._decided = Findings()
+        self._quotes_all, self._is_empty = False, True
+        if self._layout:
+            self._add([name for name in self._layout.names if name not in self._layout.unnamed])
+
+    def observe(self, batch: Batch) -> Batch:
+        """Add a batch to the profiles, and return it in the form that `convert` takes."""
+        self._is_empty = False
+        markers = MARKERS if self._options.null is None else self._options.null
+        found = {name: Fields(name, cells, batch.lines, markers) for name, cells in batch.columns.items()}
+        new = [name for name in found if name not in self._columns.targets]
+        if self._layout:
+            # A column with neither a name nor a value comes from a stray delimiter.
+            new = [name for name in new if len(found[name].present)]
+        try:
+            self._add(new)
+        except FileError as error:
+            if error.column and len(found[error.column].present):
+                error.line = found[error.column].example(found[error.column].present)[0]
+            raise
+        found = {name: fields for name, fields in found.items() if name in self._profiles}
+        for name, fields in found.items():
+            self._profiles[name].observe(fields)
+        return Batch(found, batch.lines)
+
+    def _add(self, names: list[str]) -> None:
+        columns = self._columns
+        for name in columns.add(names):
+            date_format, declared = columns.option(name, self._options.date_formats), columns.declared(name)
+            if date_format and declared and declared is not DataType.DATE and not declared.is_timestamp:
+                raise FileError(f"the column is {declared.value}; omit its --date-format", column=name)
+            self._profiles[name] = _Profile(name, declared, date_format)
+
+    def decide(self) -> tuple[TableSchema, bool]:
+        """Return the schema for the rows so far, and whether batches converted earlier are still correct.
+
+        Raises FileError for an ambiguity, which later rows may resolve.
+        """
+        names = self._layout.names if self._layout else self._profiles
+        profiles = [self._profiles[name] for name in names if name in self._profiles]
+        self._decided = Findings()
+        # Quotes mark strings only if the writer omits them somewhere.
+        is_selective = not self._layout or any("unquoted" in each.facts for each in profiles)
+        families = {each: self._family(each, is_selective) for each in profiles}
+        marks = {mark for each in profiles if families[each] == "number" for mark in each.marks()}
+        rules = {each.name: self._rule(each, families[each], marks) for each in profiles}
+        typed = [each for each in profiles if rules[each.name].type is not DataType.STRING]
+        self._quotes_all = (
+            bool(self._layout and self._layout.quotes_all and typed)
+            and not is_selective
+            and all(quoted for each in profiles for _, quoted in each.markers)
+        )
+        proven = {key for each in typed for key in each.markers}
+        nulls: dict[str, dict[str, None]] = {}
+        for each in profiles:
+            rule = rules[each.name]
+            for key in sorted(each.markers):
+                rule.nulls[key] = rule.type is not DataType.STRING or self._is_null(each, key, proven)
+                if key[0] and rule.nulls[key]:
+                    nulls.setdefault(key[0], {})[each.name] = None
+        for marker, where in nulls.items():
+            self._decided.notes["null", marker] = f"{marker} is NULL in: {', '.join(where)}"
+        schema = self._columns.schema({name: rule.type for name, rule in rules.items()}, self._is_empty)
+        earlier, self._rules = self._rules, rules
+        return schema, all(rules[name].extends(rule) for name, rule in earlier.items())
+
+    def convert(self, batch: Batch) -> Batch:
+        """Convert an observed batch under the current rules."""
+        arrays, errors = {}, []
+        for name, fields in batch.columns.items():
+            try:
+                arrays[name] = self._convert(fields, self._rules[name])
+            except FileError as error:
+                errors.append(error)
+        if errors:
+            raise min(errors, key=lambda error: error.line or 0)
+        return Batch(arrays, batch.lines)
+
+    def report(self) -> None:
+        """Add the final decisions to the findings."""
+        self._findings.notes |= self._decided.notes
+        self._findings.warnings |= self._decided.warnings
+
+    def _convert(self, fields: Fields, rule: Rule) -> Any:
+        if rule.type is not DataType.STRING:
+            return fields.typed(rule, self._options.timezone)
+        array, changed = fields.strings(rule, verbatim=self._options.raw or not self._layout)
+        for change, indices in changed.items():
+            if len(indices) and change not in self._findings.notes:
+                self._findings.notes[change] = (
+                    f"removed {_CHANGES[change]}, as on line {fields.example(indices)[0]}, "
+                    f"column {fields.name!r} (--raw keeps them)"
+                )
+        return array
+
+    def _family(self, profile: _Profile, is_selective: bool) -> str:
+        """Return the kind of value that the whole column holds, or "" for strings."""
+        if declared := profile.declared:
+            is_date = declared is DataType.DATE or declared.is_timestamp
+            return "number" if declared.is_number else "date" if is_date else ""
+        if profile.date_format:
+            return "date"
+        family = max(profile.families, key=lambda name: (profile.families[name], name), default="")
+        if not family:
+            if "other" not in profile.facts and "short year" in profile.facts:
+                self._widen(profile, "short year", "has a two-digit year", "--date-format reads it as a date")
+            elif "other" not in profile.facts and "decorated" in profile.facts:
+                self._widen(
+                    profile, "decorated", "is not a plain number", "remove the symbols to get numbers"
+                )
+            return ""
+        forms = profile.having(_FAMILIES)
+        if outliers := [name for name in forms if _FAMILIES[name] != family]:
+            fix = "specify --null if it stands for NULL, or --type to enforce a type"
+            self._widen(profile, outliers[0], f"is not a {family}", fix)
+        elif codes := profile.having(numbers.CODES):
+            self._note(profile, f"string, to preserve codes such as {shown(profile.facts[codes[0]][1])}")
+        elif self._layout and family == "number" and all(numbers.FORMS[name].is_weak for name in forms):
+            self._widen(profile, forms[0], "may be a code")
+        elif family != "date" and is_selective and self._is_quoted(profile, forms):
+            self._note(profile, "string, because its values are quoted (--type converts them)")
+        else:
+            return family
+        return ""
+
+    def _is_quoted(self, profile: _Profile, forms: list[str]) -> bool:
+        if "unquoted" in profile.facts:
+            return False
+        return not self._layout or any(self._delimiter not in profile.facts[name][1] for name in forms)
+
+    def _rule(self, profile: _Profile, family: str, marks: set[str]) -> Rule:
+        if family == "number":
+            return self._number_rule(profile, marks)
+        if family == "date":
+            return self._date_rule(profile)
+        inferred = DataType.BOOL if family == "Boolean" else DataType.BYTES if family else DataType.STRING
+        return Rule(profile.declared or inferred)
+
+    def _number_rule(self, profile: _Profile, file_marks: set[str]) -> Rule:
+        marks, facts, kind = profile.marks(), profile.facts, profile.declared
+        # JSON's own numbers always have a decimal point.
+        mark = "." if not self._layout and "unquoted" in facts else self._options.decimal
+        if len(marks) > 1 and not kind and not mark:
+            return self._widen(profile, list(marks.values())[1], "has another decimal separator than before")
+        ambiguous = profile.having(numbers.AMBIGUOUS)
+        mark = (
+            mark
+            or next(iter(marks), "")
+            or (self._guess(profile, ambiguous, file_marks) if ambiguous else "")
+        )
+        if mark == ",":
+            self._note(profile, "decimal comma")
+        is_whole = all(
+            numbers.FORMS[name].is_whole or numbers.AMBIGUOUS.get(name, mark) != mark
+            for name in profile.having(numbers.FORMS)
+        )
+        for name in ambiguous:
+            if numbers.AMBIGUOUS[name] != mark:
+                self._note(profile, f"{shown(facts[name][1])} has a thousands separator (see --decimal)")
+        if kind:
+            if kind.is_float and "inexact" in facts:
+                self._warn(profile.about("inexact", f"was rounded to {kind.value}"))
+            return Rule(kind, mark)
+        if "huge" in facts and is_whole:
+            return self._widen(profile, "huge", "does not fit int64")
+        if is_whole or "inexact" not in facts:
+            return Rule(DataType.INT64 if is_whole else DataType.FLOAT64, mark)
+        if "exponent" not in facts and profile.whole + profile.scale <= DIGITS_MAX:
+            return Rule(DataType.decimal(DIGITS_MAX, profile.scale), mark)
+        return self._widen(profile, "inexact", "does not fit float64 exactly")
+
+    def _guess(self, profile: _Profile, forms: list[str], file_marks: set[str]) -> str:
+        """Choose the decimal separator of a column that has only values such as 1.234 or 1,234."""
+        used = {numbers.AMBIGUOUS[name] for name in forms}
+        usual = "," if self._delimiter == ";" else "."
+        if file_marks == {usual} or (len(used) == 1 and file_marks == used):
+            return min(file_marks)
+        if not file_marks and used == {usual} == {"."}:
+            if self._delimiter != ",":
+                self._note(
+                    profile, f"{shown(profile.facts[forms[0]][1])} has a decimal point (see --decimal)"
+                )
+            return "."
+        raise profile.about(
+            forms[0], "can have a decimal or a thousands separator; specify --decimal '.' or --decimal ','"
+        )
+
+    def _date_rule(self, profile: _Profile) -> Rule:
+        kinds, orders = profile.having(dates.KINDS), profile.having(("dmy", "mdy"))
+        order = self._options.date_order or next(iter(orders), "")
+        if not order and "either" in profile.facts:
+            raise profile.about(
+                "either", "can be day first or month first; specify --date-order dmy or --date-order mdy"
+            )
+        if profile.having(("dmy", "mdy", "either", "dotted")):
+            order = order or "dmy"
+            self._note(profile, f"dates are {'day' if order == 'dmy' else 'month'} first (see --date-order)")
+        if profile.declared:
+            return Rule(profile.declared, order=order)
+        if "zoned" in kinds or ("naive" in kinds and self._options.timezone):
+            return Rule(DataType.TIMESTAMP, order=order)
+        return Rule(DataType.TIMESTAMP_NTZ if "naive" in kinds else DataType.DATE, order=order)
+
+    def _is_null(self, profile: _Profile, key: tuple[str, bool], proven: set[tuple[str, bool]]) -> bool:
+        """Decide a marker in a string column. `proven` are those that occur in columns of other types."""
+        marker, quoted = key
+        if quoted and not self._quotes_all:
+            return not self._layout and marker in (self._options.null or ())
+        if marker in ("", NULL) or self._options.null is not None:
+            return True
+        if self._columns.is_required(profile.name) or self._columns.option(profile.name, self._options.types):
+            return False
+        if not quoted and "quoted" in profile.facts and "unquoted" not in profile.facts:
+            return True
+        is_code = marker == "NA" and "code" in profile.facts
+        if not is_code and (key in proven or (profile.families and "other" not in profile.facts)):
+            return True
+        problem = f"{marker!r} was loaded as a string; if it stands for NULL, specify --null {marker!r}"
+        self._warn(FileError(problem, profile.markers[key], profile.name))
+        return False
+
+    def _widen(self, profile: _Profile, fact: str, problem: str, fix: str = "--type overrides this") -> Rule:
+        self._warn(profile.about(fact, f"{problem}, so the column is string; {fix}"))
+        return Rule(DataType.STRING)
+
+    def _warn(self, message: FileError) -> None:
+        self._decided.warnings[str(message)] = str(message)
+
+    def _note(self, profile: _Profile, note: str) -> None:
+        self._decided.notes[profile.name, note] = f"column {profile.name!r}: {note}"

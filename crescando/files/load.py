@@ -1,0 +1,460 @@
+"""Atomic loading of a file into a table.
+
+Rows are staged while the file is read. If a later row changes how earlier ones must be read, the attempt
+is discarded, the rest of the file is only profiled, and a second pass stages it under the final rules.
+"""
+
+from __future__ import annotations
+
+import codecs
+import logging
+import os
+import re
+import uuid
+from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing, suppress
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from typing import Any
+from zoneinfo import ZoneInfo
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
+from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
+from crescando.client.data.arrow import arrow_table
+from crescando.client.data.intake import take_in
+from crescando.client.execution.handles import ControlHandle
+from crescando.client.store import Session
+from crescando.client.table import Table
+from crescando.errors import (
+    CrescandoError,
+    FileError,
+    LoadConflictError,
+    RefusedError,
+    TypeMismatchError,
+    UnknownTableError,
+    counted,
+)
+from crescando.files.base import Batch, Findings, Options, as_numpy, shown
+from crescando.files.columns import Columns
+from crescando.files.delimited import DelimitedReader
+from crescando.files.inference import StringInput
+from crescando.files.jsonlines import JsonReader
+from crescando.files.parquet import ParquetInput
+from crescando.files.source import FORMATS, Source, local_path
+from crescando.schema import DataType, TableSchema
+from crescando.types import NAMELESS
+
+LEASE_S = 600.0
+"""How long the rows of a killed loader stay staged, and how long a commit may take."""
+
+_log = logging.getLogger("crescando.files")
+
+_SQL_TYPES = {
+    "text": "string",
+    "varchar": "string",
+    "boolean": "bool",
+    "bigint": "int64",
+    "double": "float64",
+}
+
+
+@dataclass(frozen=True, slots=True)
+class LoadReport:
+    """The result of `load_file`. ``str(report)`` describes it.
+
+    Attributes
+    ----------
+    schema : TableSchema
+        The table's schema.
+    rows : int
+        The number of rows inserted or replaced.
+    created : bool
+        Whether the load created the table.
+    position : int
+        The log position at which the rows became visible.
+    notes : tuple of str
+        What was detected.
+    warnings : tuple of str
+        Decisions to check, each with the option that overrides it.
+    """
+
+    schema: TableSchema
+    rows: int
+    created: bool
+    position: int
+    notes: tuple[str, ...]
+    warnings: tuple[str, ...]
+
+    def __str__(self) -> str:
+        lines = [*self.notes, *(f"warning: {each}" for each in self.warnings)]
+        if self.created:
+            lines.append("columns: " + ", ".join(f"{x.name} {x.type.value}" for x in self.schema.columns))
+        table = f"{'new' if self.created else 'existing'} table {self.schema.name}"
+        return "\n".join([*lines, f"loaded {self.rows:,} row{'s' * (self.rows != 1)} into {table}"])
+
+
+def load_file(
+    store: Session,
+    path: str | os.PathLike[str],
+    table: str,
+    *,
+    key: str | Sequence[str] | None = None,
+    on_conflict: LoadRuleName = "fail",
+    types: Mapping[str, DataType | str] | None = None,
+    ignore: str | Sequence[str] = (),
+    format: str | None = None,
+    encoding: str | None = None,
+    delimiter: str | None = None,
+    quote: str = '"',
+    header: bool | None = None,
+    names: Sequence[str] = (),
+    skip: int | None = None,
+    skip_footer: int | None = None,
+    null: str | Sequence[str] | None = None,
+    decimal: str | None = None,
+    date_order: str | None = None,
+    date_formats: Mapping[str, str] | None = None,
+    timezone: str | None = None,
+    raw: bool = False,
+    progress: Callable[[int, int], None] | None = None,
+) -> LoadReport:
+    """Load a CSV, TSV, JSON Lines or Parquet file atomically, creating the table if it is missing.
+
+    Options left at None are detected. Messages name them as on the command line: ``--date-order`` is
+    `date_order`. Warnings are also logged to ``crescando.files``.
+
+    Parameters
+    ----------
+    store : Session
+        A store or one of its sessions.
+    path : str or path
+        A local file, which may be compressed, or ``"-"`` for standard input.
+    table : str
+        The table name.
+    key : str or sequence of str, optional
+        The primary key of a new table.
+    on_conflict : str
+        For an existing or repeated key: ``"fail"``, ``"keep"`` the earlier row, or ``"replace"`` it.
+    types : mapping of str to DataType or str, optional
+        Column types to use instead of inferred ones.
+    ignore : str or sequence of str
+        Columns of the file to omit.
+    format : str, optional
+        ``"csv"``, ``"tsv"``, ``"jsonl"`` or ``"parquet"``.
+    encoding : str, optional
+        A Python codec name.
+    delimiter : str, optional
+        One ASCII character.
+    quote : str
+        The quote character, or ``""`` for none.
+    header : bool, optional
+        Whether the first row holds column names.
+    names : sequence of str
+        Column names to use instead of the header's.
+    skip, skip_footer : int, optional
+        The number of lines above the header, and of non-empty lines below the data.
+    null : str or sequence of str, optional
+        The strings that stand for NULL in every column, in addition to an empty field.
+    decimal : str, optional
+        The decimal separator, ``"."`` or ``","``.
+    date_order : str, optional
+        ``"dmy"`` or ``"mdy"``.
+    date_formats : mapping of str to str, optional
+        A ``strptime`` format per column.
+    timezone : str, optional
+        The IANA time zone of timestamps without an offset.
+    raw : bool
+        Keep header names, spaces around strings, apostrophes before formulas and empty rows as written.
+    progress : callable, optional
+        Called with the bytes read and the file size. A second pass starts from zero.
+
+    Raises
+    ------
+    FileError
+        If an option or the file is invalid or ambiguous. Nothing is loaded.
+    OperationError
+        If the store cannot complete the load. ``applied`` reports the outcome.
+    """
+    name = local_path(path)
+    options = Options(
+        _strings("key", key),
+        {column: _type(kind) for column, kind in (types or {}).items()},
+        _strings("ignore", ignore),
+        "\t" if delimiter in ("\\t", "tab") else delimiter,
+        quote,
+        header,
+        _strings("names", names),
+        skip,
+        skip_footer,
+        None if null is None else _strings("null", null),
+        decimal,
+        date_order,
+        date_formats or {},
+        timezone,
+        raw,
+    )
+    _check(options, format, on_conflict, encoding)
+    if not isinstance(table, str) or not table.isidentifier():
+        raise FileError(f"table name {table!r} is not an identifier; use letters, digits and underscores")
+    try:
+        existing = store.table_nowait(table).result().schema
+    except UnknownTableError:
+        existing = None
+    if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
+        raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")
+    findings, columns = Findings({"format": ""}), Columns(table, existing, options)
+    try:
+        with ExitStack() as stack:
+            source = Source(stack, name, encoding and codecs.lookup(encoding).name, findings)
+            format = format or source.format()
+            findings.notes["format"] = f"format: {format}"
+            rows = _input(source, format, columns, options, findings)
+            loader = _Loader(store, rows, columns, on_conflict)
+            schema, outcome = loader.run(lambda: progress and progress(source.position, source.size))
+    except FileError as error:
+        error.path, error.unit = name, "row" if format == "parquet" else "line"
+        raise
+    if isinstance(rows, StringInput):
+        rows.report()
+    if missing := columns.missing():
+        findings.warnings["missing"] = f"columns that the file lacks are NULL: {', '.join(missing)}"
+    if n_conflicts := outcome.kept + outcome.replaced:
+        action = "skipped" if outcome.kept else "replaced"
+        findings.notes["conflicts"] = f"{action} {counted(n_conflicts, 'row')} with a duplicate key"
+    notes, warnings = tuple(findings.notes.values()), tuple(findings.warnings.values())
+    for warning in warnings:
+        _log.warning("%s: %s", name, warning)
+    n_rows = outcome.inserted + outcome.replaced
+    return LoadReport(schema, n_rows, existing is None, outcome.position, notes, warnings)
+
+
+def _strings(option: str, given: Any) -> tuple[str, ...]:
+    values = () if given is None else tuple(given) if isinstance(given, list | tuple | set) else (given,)
+    if not all(isinstance(value, str) for value in values):
+        raise FileError(f"{option} must be a string or a list of strings, not {given!r}")
+    return values
+
+
+def _type(kind: DataType | str) -> DataType:
+    name = kind.value if isinstance(kind, DataType) else str(kind).lower().replace(" ", "")
+    try:
+        return DataType(_SQL_TYPES.get(name, name))
+    except ValueError:
+        known = ", ".join(each.value for each in DataType)
+        raise FileError(f"--type must be one of {known} or decimal(p,s), not {kind!r}") from None
+
+
+def _check(options: Options, format: str | None, on_conflict: str, encoding: str | None) -> None:
+    value: Any
+    for option, value, choices in (
+        ("format", format, FORMATS),
+        ("on-conflict", on_conflict, ("fail", "keep", "replace")),
+        ("decimal", options.decimal, (".", ",")),
+        ("date-order", options.date_order, ("dmy", "mdy")),
+        ("quote", str(options.quote), ('"', "'", "")),
+    ):
+        if value is not None and value not in choices:
+            raise FileError(f"--{option} must be one of {', '.join(map(repr, choices))}, not {value!r}")
+    if options.header is not None and not isinstance(options.header, bool):
+        raise FileError(f"header must be True, False or None, not {options.header!r}")
+    value = options.delimiter
+    if value is not None and not (
+        isinstance(value, str) and re.fullmatch(r"(?![\r\n\"'])[\x01-\x7f]", value)
+    ):
+        raise FileError(f"--delimiter must be one ASCII character, not a quote or line end; got {value!r}")
+    for option, value in (("skip", options.skip), ("skip-footer", options.skip_footer)):
+        if value is not None and not (isinstance(value, int) and 0 <= value <= 10_000):
+            raise FileError(f"--{option} must be a number of lines from 0 to 10,000, not {value!r}")
+    moment = datetime(2000, 1, 1, tzinfo=UTC)
+    checks: list[tuple[str, Any, Callable[[str], object], str]] = [
+        ("encoding", encoding, "a".encode, "cp1252"),
+        ("timezone", options.timezone, lambda zone: zone == "UTC" or ZoneInfo(zone), "Europe/Paris"),
+    ]
+    for value in options.date_formats.values():
+        checks.append(("date-format", value, lambda x: datetime.strptime(moment.strftime(x), x), "%d/%m/%y"))
+    for option, value, check, example in checks:
+        try:
+            if value is not None:
+                check(value)
+        except (LookupError, ValueError, TypeError, OSError, re.error):
+            raise FileError(f"--{option} {value!r} is not valid; an example is {example}") from None
+
+
+def _input(
+    source: Source, format: str, columns: Columns, options: Options, findings: Findings
+) -> StringInput | ParquetInput:
+    if format in ("csv", "tsv"):
+        known = dict.fromkeys(columns.existing.column_names if columns.existing else ())
+        reader = DelimitedReader(source, "," if format == "csv" else "\t", known, options, findings)
+        return StringInput(reader, columns, options, findings)
+    unused = ["delimiter", "header", "names", "skip", "skip_footer"]
+    if format == "parquet":
+        unused += ["null", "decimal", "date_order", "date_formats", "timezone"]
+    for option in unused:
+        if getattr(options, option) not in (None, (), {}):
+            flag = option.replace("_", "-").replace("formats", "format")
+            raise FileError(f"--{flag} does not apply to {format}; omit it")
+    if format == "parquet":
+        return ParquetInput(source, columns, options, findings)
+    return StringInput(JsonReader(source, findings), columns, options, findings)
+
+
+def _prefetched(batches: Iterator[Batch]) -> Generator[Batch, None, None]:
+    """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
+    with ThreadPoolExecutor(1, "crescando-file") as pool:
+        future = pool.submit(next, batches, None)
+        while (batch := future.result()) is not None:
+            future = pool.submit(next, batches, None)
+            yield batch
+
+
+class _Loader:
+    """Stages and commits one file, and removes what it created if that fails."""
+
+    def __init__(
+        self, store: Session, rows: StringInput | ParquetInput, columns: Columns, rule: LoadRuleName
+    ) -> None:
+        self._store, self._rows, self._columns, self._rule = store, rows, columns, rule
+        self._creation: ControlHandle[Table] | None = None
+        self._table_id = -1
+        self._is_profiled = False
+        self._load: Load | None = None
+
+    def run(self, advance: Callable[[], object]) -> tuple[TableSchema, LoadOutcome]:
+        try:
+            part = self._stage(advance) or self._stage(advance)
+            if part is None or self._load is None:
+                raise FileError("the file changed while it was read; load it again")
+            schema, receipt = self._store.table(self._columns.table).schema, part.finish()
+            try:
+                return schema, self._load.commit([receipt], LEASE_S)
+            except LoadConflictError as conflict:
+                raise self._duplicate(schema, conflict) from conflict
+            except KeyboardInterrupt as interrupt:
+                interrupt.add_note("interrupted during the commit; the table has all of the rows or none")
+                raise
+        except BaseException as error:
+            try:
+                self._discard()
+            except CrescandoError as failure:
+                error.add_note(f"could not clean up table {self._columns.table!r}: {failure}")
+            raise
+
+    def _stage(self, advance: Callable[[], object]) -> StagedPart | None:
+        """Read the file once. Return None if it has to be read again."""
+        rows, part, begun, is_staging = self._rows, None, None, True
+        with closing(_prefetched(rows.batches())) as batches:
+            for batch in batches:
+                batch = rows.observe(batch)
+                if is_staging:
+                    try:
+                        schema, is_compatible = rows.decide()
+                        is_staging = part is None or (is_compatible and schema == begun)
+                        batch = self._typed(schema, batch)
+                    except FileError:
+                        # Later rows can resolve an ambiguity, or turn the column into strings.
+                        if self._is_profiled:
+                            raise
+                        is_staging = False
+                    if is_staging:
+                        part, begun = part or self._begin(schema), schema
+                        _write(part, batch)
+                    else:
+                        part = None
+                        self._discard()
+                advance()
+        schema, self._is_profiled = rows.decide()[0], True
+        return (part or self._begin(schema)) if is_staging else None
+
+    def _typed(self, schema: TableSchema, observed: Batch) -> Batch:
+        """Return a batch with exactly the table's columns."""
+        arrays, lines = self._rows.convert(observed)
+        named = {self._columns.targets[name]: array for name, array in arrays.items()}
+        arrays = {
+            name: named[name] if name in named else pa.nulls(len(lines)) for name in schema.column_names
+        }
+        for column in schema.columns:
+            if not column.nullable and arrays[column.name].null_count:
+                line = int(lines[as_numpy(arrays[column.name].is_null()).argmax()])
+                reason = "a key" if column.name in schema.key_columns else "NOT NULL"
+                raise FileError(
+                    f"the value is missing, but the column is {reason}; add it", line, column.name
+                )
+        return Batch(arrays, lines)
+
+    def _begin(self, schema: TableSchema) -> StagedPart:
+        if self._columns.existing is None:
+            self._creation = self._store.create_table_nowait(schema)
+            try:
+                self._table_id = self._creation.result().schema.id
+            except RefusedError:
+                self._creation = None
+                raise
+        job = f"{NAMELESS}file-{uuid.uuid4()}"
+        self._load = self._store.begin_load(schema.name, job=job, rule=self._rule, lease_s=LEASE_S)
+        return self._store.stage(self._load.ticket, 0, 0)
+
+    def _discard(self) -> None:
+        load, self._load = self._load, None
+        if load is not None:
+            load.abort()
+        if self._creation is not None:
+            self._creation.result()
+            with suppress(UnknownTableError):
+                table = self._store.table_nowait(self._columns.table).result()
+                # Another client may have recreated the table or written to it.
+                if self._table_id in (-1, table.schema.id) and not table.count():
+                    self._store.drop_table(table.name)
+            self._creation, self._table_id = None, -1
+
+    def _duplicate(self, schema: TableSchema, conflict: LoadConflictError) -> FileError:
+        """Find the lines of a conflicting key by reading the file again, so that no keys are retained."""
+        if not conflict.keys:
+            return FileError(str(conflict))
+        key = dict(zip(schema.primary_key, conflict.keys[0], strict=True))
+        lines: list[int] = []
+        for batch in self._rows.batches():
+            batch = self._typed(schema, self._rows.observe(batch))
+            taken = take_in(schema, {name: batch.columns[name] for name in key}, fills_missing=False)
+            keys = arrow_table([each.name for each in taken.definitions], taken.columns)
+            equal = [as_numpy(pc.equal(keys[x], pa.scalar(value, keys[x].type))) for x, value in key.items()]
+            lines += batch.lines[np.all(equal, axis=0)][:2].tolist()
+            if len(lines) > 1:
+                break
+        unit = "row" if isinstance(self._rows, ParquetInput) else "line"
+        where = f"also on {unit} {lines[0]}" if len(lines) > 1 else f"already in table {schema.name!r}"
+        return FileError(
+            f"duplicate key {shown(', '.join(map(str, key.values())))}, {where} "
+            f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, "
+            "or specify --on-conflict keep or --on-conflict replace",
+            max(lines[:2], default=None),
+            ", ".join(key),
+        )
+
+
+def _write(part: StagedPart, batch: Batch) -> None:
+    for name, array in batch.columns.items():
+        if array.nbytes <= CHUNK_BYTES_MAX or array.type not in (pa.string(), pa.binary()):
+            continue
+        if (row := pc.index(pc.greater(pc.binary_length(array), CHUNK_BYTES_MAX), True).as_py()) >= 0:
+            problem = f"the value exceeds the row limit of {CHUNK_BYTES_MAX >> 20} MiB; shorten it"
+            raise FileError(problem, int(batch.lines[row]), name)
+    try:
+        part.write(batch.columns)
+    except TypeMismatchError as error:
+        # The message counts rows within the batch.
+        column = next((name for name in batch.columns if str(error).startswith(f"column {name!r}")), None)
+        problem = str(error).removeprefix(f"column {column!r}")
+        if found := re.match(r", row (\d+): ", problem):
+            raise FileError(problem[found.end() :], int(batch.lines[int(found[1])]), column) from error
+        if found := re.search(r"row (\d+) has NaN", problem):
+            raise FileError(
+                "a key cannot be NaN; correct it", int(batch.lines[int(found[1])]), column
+            ) from error
+        raise FileError(f"{error}, or specify --type") from error

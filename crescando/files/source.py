@@ -1,0 +1,241 @@
+"""A local file as decompressed bytes, or as blocks of whole UTF-8 lines. It can be read repeatedly."""
+
+from __future__ import annotations
+
+import codecs
+import gzip
+import lzma
+import os
+import re
+import shutil
+import sys
+import tempfile
+import zipfile
+import zlib
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import PurePath
+from typing import IO, Any, NamedTuple
+
+import numpy as np
+import pyarrow as pa
+
+from crescando.errors import FileError
+from crescando.files.base import Findings, shown
+
+BLOCK_BYTES = 4 << 20
+RECORD_BYTES_MAX = 32 << 20
+"""Bounds the memory spent on a missing line end or closing quote. It exceeds any row that can be staged."""
+
+FORMATS = ("csv", "tsv", "jsonl", "parquet")
+_SUFFIXES = {f".{each}": each for each in FORMATS} | {".tab": "tsv", ".ndjson": "jsonl", ".pq": "parquet"}
+_COMPRESSIONS = {".gz": "gzip", ".bz2": "bz2", ".xz": "xz", ".zst": "zstd", ".zstd": "zstd", ".zip": "zip"}
+_MAGIC = {
+    "gzip": rb"\x1f\x8b",
+    "bz2": rb"BZh[1-9](1AY&SY|\x17rE8P)",
+    "xz": rb"\xfd7zXZ\0",
+    "zstd": rb"\x28\xb5\x2f\xfd|[\x50-\x5f]\x2a\x4d\x18",
+    "zip": rb"PK(\x03\x04|\x05\x06)",
+}
+_UNICODE = {
+    "utf-8": rb"\xef\xbb\xbf",
+    "utf-32-le": rb"\xff\xfe\0\0",
+    "utf-32-be": rb"\0\0\xfe\xff",
+    "utf-16-le": rb"\xff\xfe|([^\0]\0){2}",
+    "utf-16-be": rb"\xfe\xff|(\0[^\0]){2}",
+}
+_NOT_WESTERN = re.compile(rb"[\xc2-\xde][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}|[\x80-\xff]{4}")
+"""A UTF-8 sequence, or a word in another script."""
+
+_DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, pa.ArrowInvalid)
+
+
+class Block(NamedTuple):
+    """Whole lines, and the number of the first."""
+
+    data: bytes
+    line: int
+    is_last: bool
+
+
+def format_of(name: str) -> tuple[str | None, str | None]:
+    """Return the format and compression that a file name implies."""
+    path = PurePath(name.lower())
+    compression = _COMPRESSIONS.get(path.suffix)
+    return _SUFFIXES.get(PurePath(path.stem).suffix if compression else path.suffix), compression
+
+
+def local_path(path: str | os.PathLike[str]) -> str:
+    """Return a path as a string, rejecting URLs."""
+    name = os.fspath(path) if isinstance(path, str | os.PathLike) else ""
+    if not name or "\0" in name or re.match(r"\w\w+://", name):
+        raise FileError(f"expected the path of a local file, not {path!r:.200}")
+    return os.path.expanduser(name)
+
+
+def count_lines(data: bytes) -> int:
+    """Count LF, CRLF and CR line ends."""
+    array = np.frombuffer(data, np.uint8)
+    ends = array == 10
+    if b"\r" in data:
+        returns = array == 13
+        ends[1:] &= ~returns[:-1]
+        ends |= returns
+    return int(np.count_nonzero(ends))
+
+
+class Source:
+    """An open input file. `stack` closes it."""
+
+    def __init__(self, stack: ExitStack, path: str, encoding: str | None, findings: Findings) -> None:
+        self._stack, self._findings, self._name = stack, findings, path
+        try:
+            file = sys.stdin.buffer if path == "-" else stack.enter_context(open(path, "rb"))  # noqa: SIM115
+        except OSError as error:
+            raise FileError(f"cannot open the file: {error.strerror}") from error
+        self._file = file if path != "-" and file.seekable() else self._spooled(file)
+        self.size = os.fstat(self._file.fileno()).st_size
+        self.position = 0
+        self._compression = _recognized(_MAGIC, os.pread(self._file.fileno(), 16, 0))
+        if self._compression:
+            findings.notes["compression"] = f"compression: {self._compression}"
+        with self._open() as stream:
+            self._head = stream.read(1024)
+        if self._head[257:263] in (b"ustar\0", b"ustar ") or _recognized(_MAGIC, self._head):
+            raise FileError("this is a tar archive or a nested archive; extract the file first")
+        if self._head.startswith(b"\xd0\xcf\x11\xe0"):
+            raise FileError("this is a spreadsheet workbook; save the sheet as CSV")
+        marked = _recognized(_UNICODE, self._head)
+        if encoding in ("utf-16", "utf-32"):
+            encoding = marked or f"{encoding}-le"
+        self._encoding = encoding or marked
+
+    def format(self) -> str:
+        """Detect the format from the content and the name."""
+        named = format_of(self._name)[0]
+        if re.match(rb"PAR1[\x00-\x08\x0e-\x1f]", self._head):
+            return "parquet"
+        start = self._head.decode(self._encoding or "utf-8", "replace")
+        is_json = re.match(r'\ufeff?\s*(\[\s*)?\{\s*"', start) or self._name.lower().endswith(".json")
+        return "jsonl" if is_json else named or "csv"
+
+    def seekable(self) -> IO[bytes]:
+        """Return the decompressed content for random access."""
+        if not self._compression:
+            return self._file
+        with self._open() as stream:
+            return self._spooled(stream)
+
+    def blocks(self) -> Iterator[Block]:
+        """Yield the content as UTF-8 without a byte order mark."""
+        decoder, rest, line = _Decoder(self._encoding), b"", 1
+        for chunk, is_last in self._chunks():
+            try:
+                data = rest + decoder.decode(chunk, is_last)
+            except UnicodeDecodeError as error:
+                before = error.object[: error.start].decode(decoder.encoding, "replace").encode()
+                raise FileError(
+                    f"{error.object[error.start : error.end]!r} is not valid {decoder.encoding}; "
+                    "specify --encoding, or repair the file if it mixes encodings",
+                    line + count_lines(rest + before),
+                ) from None
+            self._findings.notes["encoding"] = f"encoding: {decoder.encoding}"
+            if not self._encoding and decoder.encoding != "utf-8":
+                self._findings.warnings["encoding"] = (
+                    "the file is not UTF-8 and was read as Windows-1252; if that is wrong, specify --encoding"
+                )
+            if line == 1:
+                data = data.removeprefix(codecs.BOM_UTF8)
+            # A final CR may be the first half of CRLF.
+            cut = len(data) if is_last else max(data.rfind(b"\n"), data.rfind(b"\r", 0, -1)) + 1
+            data, rest = data[:cut], data[cut:]
+            if len(rest) > RECORD_BYTES_MAX:
+                raise FileError(f"the line exceeds {RECORD_BYTES_MAX >> 20} MiB; check the format", line)
+            if data or is_last:
+                yield Block(data, line, is_last)
+                line += count_lines(data)
+
+    def _chunks(self) -> Iterator[tuple[bytes, bool]]:
+        with self._open() as stream:
+            data = stream.read(BLOCK_BYTES)
+            while True:
+                following = stream.read(BLOCK_BYTES)
+                self.position = os.lseek(self._file.fileno(), 0, os.SEEK_CUR)
+                if len(following) < BLOCK_BYTES:
+                    # A short tail joins the last chunk, which therefore contains any footer.
+                    yield data + following + stream.read(), True
+                    return
+                yield data, False
+                data = following
+
+    @contextmanager
+    def _open(self) -> Iterator[Any]:
+        try:
+            with ExitStack() as stack:
+                file = stack.enter_context(open(self._file.fileno(), "rb", closefd=False))
+                file.seek(0)
+                yield stack.enter_context(self._decompressed(file))
+        except _DAMAGE as error:
+            raise FileError(f"the file is truncated or damaged ({error}); obtain a complete copy") from error
+
+    def _decompressed(self, file: IO[bytes]) -> Any:
+        match self._compression:
+            case "gzip":
+                return gzip.open(file)
+            case "bz2" | "zstd":
+                return pa.CompressedInputStream(file, self._compression)
+            case "xz":
+                return lzma.open(file)
+            case "zip":
+                return self._member(zipfile.ZipFile(file))
+        return file
+
+    def _member(self, archive: zipfile.ZipFile) -> IO[bytes]:
+        names = [name for name in archive.namelist() if not re.search(r"/$|^__MACOSX/|(^|/)\.\w", name)]
+        if "[Content_Types].xml" in names or "content.xml" in names:
+            raise FileError("this is a spreadsheet workbook; save the sheet as CSV")
+        names = [name for name in names if format_of(name)[0]] or names
+        if len(names) != 1:
+            raise FileError(f"the archive has {len(names)} data files {names[:5]}; extract the one to load")
+        self._name = names[0]
+        self._findings.notes["compression"] = f"compression: zip, member {shown(self._name)}"
+        try:
+            return archive.open(self._name)
+        except RuntimeError as error:  # Encryption, or an unsupported method.
+            raise FileError(f"cannot read the archive ({error}); extract the file first") from error
+
+    def _spooled(self, stream: IO[bytes]) -> IO[bytes]:
+        copy = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
+        shutil.copyfileobj(stream, copy)
+        copy.flush()
+        return copy
+
+
+class _Decoder:
+    """Transcodes to UTF-8. Without a declared encoding, the first non-ASCII bytes decide it."""
+
+    def __init__(self, declared: str | None) -> None:
+        self.encoding = declared or "utf-8"
+        self._is_declared = self._is_decided = declared is not None
+        self._decoder = codecs.getincrementaldecoder(self.encoding)()
+
+    def decode(self, data: bytes, is_last: bool) -> bytes:
+        pending = self._decoder.getstate()[0]
+        if not self._is_declared:
+            if not pending and data.isascii():
+                return data
+            if self.encoding == "cp1252" and (found := _NOT_WESTERN.search(data)):
+                raise UnicodeDecodeError("cp1252", data, *found.span(), "implausible")
+        try:
+            decoded = self._decoder.decode(data, is_last)
+        except UnicodeDecodeError:
+            if self._is_decided or _NOT_WESTERN.search(pending + data):
+                raise
+            self.encoding, self._decoder = "cp1252", codecs.getincrementaldecoder("cp1252")()
+            decoded = self._decoder.decode(pending + data, is_last)
+        self._is_decided |= not decoded.isascii()
+        return decoded.encode()
+
+
+def _recognized(signatures: dict[str, bytes], head: bytes) -> str | None:
+    return next((name for name, pattern in signatures.items() if re.match(pattern, head)), None)

@@ -1,0 +1,102 @@
+import csv
+import io
+import json
+from datetime import UTC, date, datetime
+from decimal import Decimal
+from itertools import zip_longest
+
+import pytest
+
+import crescando
+from crescando.client.data.inference import infer_type
+from crescando.errors import FileError
+from crescando.files import write_answer
+
+FORMULAS = ["=1+1", "-2", "+A1", "@x", "\t=1", " =1", "'=1", "''-1"]
+COLUMNS = {
+    "=Name ": ["", "NA", "\\N", " ", 'a,"b"\r\n;', "é\0\\", "Total", "'a", *FORMULAS],
+    "Id": [-(2**63), 2**63 - 1],
+    "digits": ["12", "34"],
+    "whole": [1.0, 1e15],
+    "x": [0.1 + 0.2, 1.234, 5e-324, 1.7e308, 2.0**62, float("nan"), float("-inf")],
+    "money": [Decimal("123456789.123456789"), Decimal("0E-9")],
+    "ok": [True, False],
+    "day": [date(1, 1, 1), date(9999, 12, 31)],
+    "at": [datetime(1969, 1, 1, 2, 3, 4, 5, UTC)],
+    "2024": [datetime(2024, 1, 1)],
+    "blob": [b"", b"\0\xff"],
+}
+
+
+def contents(store, name):
+    answer = store.table(name).select()
+    return answer.names, answer.types, sorted(map(repr, answer.rows()))
+
+
+def create(store, columns):
+    definitions = [crescando.ColumnDef(name, infer_type(name, values)) for name, values in columns.items()]
+    table = store.create_table(crescando.TableSchema("a", tuple(definitions), ""))
+    table.insert([*zip_longest(*columns.values()), (None,) * len(columns)]).result()
+    return table
+
+
+@pytest.mark.parametrize(
+    "suffix", ["csv", "tsv.gz", "jsonl.zst", "parquet", "csv.bz2", "csv.xz", "parquet.zip", "raw.csv"]
+)
+def test_export_loads_back(store, tmp_path, suffix):
+    table, path, raw = create(store, COLUMNS), tmp_path / f"out.{suffix}", "raw" in suffix
+    expected = contents(store, "a")
+    assert crescando.export_file(store, table, path, raw=raw).rows == 17
+    table.delete(None).result()
+    for name in ("a", "new"):
+        crescando.load_file(store, path, name, raw=raw, types={"blob": "bytes"} if "json" in suffix else {})
+        assert contents(store, name) == expected
+
+
+@pytest.mark.parametrize("suffix", ["csv", "jsonl", "parquet"])
+def test_single_column_and_empty_table_load_back(store, tmp_path, suffix):
+    table, path = create(store, {"V": ["", "a;b", "c;d"]}), tmp_path / f"out.{suffix}"
+    crescando.export_file(store, table.select(), path)
+    crescando.load_file(store, path, "b")
+    assert contents(store, "b") == contents(store, "a")
+    table.delete(None).result()
+    crescando.export_file(store, table, path)
+    assert crescando.load_file(store, path, "a").rows == 0
+
+
+def written(answer, format, **options):
+    stream = io.BytesIO()
+    write_answer(answer, stream, format, **options)
+    return io.StringIO(stream.getvalue().decode(), newline="")
+
+
+@pytest.mark.parametrize("prefix", ["'", ""])
+def test_formulas_are_escaped_in_strings_and_names_only(store, prefix):
+    answer = create(store, {"=h": FORMULAS, "n": [-1] * 8}).select(where="n < 0")
+    header, *rows = csv.reader(written(answer, "csv", raw=not prefix))
+    assert header == [prefix + "=h", "n"]
+    assert sorted(rows) == sorted([prefix + each, "-1"] for each in FORMULAS)
+
+
+def test_json_is_strict(store):
+    lines = written(create(store, COLUMNS).select(), "jsonl")
+    assert {"NaN", "-Infinity", 1.234} < {json.loads(line, parse_constant=pytest.fail)["x"] for line in lines}
+
+
+def test_export_reads_one_position_and_replaces_atomically(store, tmp_path):
+    table, path = create(store, {"n": list(range(500))}), tmp_path / "out.csv"
+    path.write_text("old")
+    path.chmod(0o600)
+
+    def fail(n_rows):
+        raise OSError(28, "No space left on device")
+
+    with pytest.raises(FileError, match="No space"):
+        crescando.export_file(store, "a", path, progress=fail)
+    with pytest.raises(FileError, match="--format"):
+        crescando.export_file(store, "a", tmp_path / "out.xlsx")
+    assert [each.read_text() for each in tmp_path.iterdir()] == ["old"]
+
+    crescando.export_file(store, "a", path, progress=lambda _: table.delete(None).result())
+    assert len(path.read_text().splitlines()) == 502
+    assert path.stat().st_mode & 0o777 == 0o600
