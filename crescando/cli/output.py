@@ -43,7 +43,9 @@ def print_data(answer: Answer, mode: str, *, raw: bool = False) -> None:
         data = b"[%b]\n" % data.rstrip(b"\n").replace(b"\n", b",")
     if not sys.stdout.isatty():
         sys.stdout.flush()
-        sys.stdout.buffer.write(data)
+        rest = memoryview(data)
+        while rest:  # An unbuffered stream may write only a part.
+            rest = rest[sys.stdout.buffer.write(rest) :]
     elif mode == "json":
         sys.stdout.write(_UNSAFE.sub(lambda found: f"\\u{ord(found[0]):04x}", data.decode()))
     else:

@@ -47,6 +47,17 @@ def test_standard_input(cli, command):
     assert (status, json.loads(out)) == (0, [{"s": "=a;b"}])
 
 
+def test_short_writes_lose_no_output(cli, monkeypatch):
+    class Partial(io.BytesIO):
+        def write(self, data):
+            return super().write(data[:3])
+
+    with monkeypatch.context() as patch:
+        patch.setattr(sys, "stdout", stream := io.TextIOWrapper(Partial()))
+        cli("sql", "--json", "SELECT 1 AS one")
+    assert json.loads(stream.buffer.getvalue()) == [{"one": 1}]
+
+
 def test_dots_and_semicolons_inside_statements_are_sql():
     script = "-- it's\n.tables\nSELECT 'a;\n.quit\n';\n\nSELECT t\n.s FROM t;\n/*\n.quit\n*/\n.help"
     commands = [(line, command.rstrip(";")) for line, command in split_commands(script)]
