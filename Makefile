@@ -128,6 +128,9 @@ bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreS
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.application $(BENCH)
 
+bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
+	$(BIN)/python -m benchmarks.sql $(BENCH)
+
 bench-engine: $(READY) ## Shared scans against DataFrame libraries, column stores and row stores
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.engine $(BENCH)
