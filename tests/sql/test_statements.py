@@ -5,12 +5,14 @@ import datetime as dt
 import re
 import threading
 from decimal import Decimal
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
 import crescando
 from crescando import errors
+from crescando.client.execution.handles import ReadHandle
 from crescando.client.sql import executor, insert
 from crescando.client.sql.ddl import create_table_statement
 from crescando.client.sql.tokens import TOKENS_MAX
@@ -159,6 +161,16 @@ def test_writes_take_queries_that_need_duckdb(store):
     assert store.sql_nowait("SELECT x.id FROM t x JOIN t y USING (id)").result().rows() == [(4,)]
 
 
+def test_concurrent_conflict_updates_lose_nothing(store):
+    # Row 2 has a = 0: the condition must be evaluated on the conflicting rows only.
+    text = "INSERT INTO t (id, a) VALUES (7, 1), (8, 2) "
+    text += "ON CONFLICT DO UPDATE SET a = a + excluded.a WHERE a / a = 1"
+    with store.session("other") as other:
+        handles = [session.sql_nowait(text) for session in (store, other) * 10]
+        assert {handle.result().affected for handle in handles} == {2}
+    assert store.sql("SELECT a FROM t WHERE id > 2 ORDER BY id").rows() == [(20,), (40,)]
+
+
 def test_failure_in_returning_reports_that_the_write_took_effect(store):
     with pytest.raises(errors.OperationError, match="division by zero") as caught:
         store.sql("DELETE FROM t RETURNING 1 / a")
@@ -261,6 +273,15 @@ def test_cancelled_and_timed_out_statements_write_nothing(store, monkeypatch):
         with pytest.raises(errors.ReadCancelledError):
             handle.result()
     assert store.sql("SELECT * FROM t ORDER BY id").rows() == ROWS
+
+
+@pytest.mark.parametrize("error", [KeyboardInterrupt, errors.DeadlineError])
+def test_an_interrupted_wait_cancels_the_read(store, monkeypatch, error):
+    monkeypatch.setattr(ReadHandle, "result", Mock(side_effect=error))
+    monkeypatch.setattr(ReadHandle, "cancel", Mock())
+    with pytest.raises(error):
+        store.sql("SELECT * FROM t")
+    ReadHandle.cancel.assert_called_once()
 
 
 def test_close_waits_for_queued_statements(store):

@@ -58,7 +58,7 @@ class Insert(Write):
         only(context.parsed, node, *understood)
         self.target(context, node, table)
         scope = ConflictScope(context, table, self.subqueries)
-        listed = node.this.expressions if node.this is not table else ()
+        listed = node.this.expressions if node.this is not table else []
         self._given = tuple(map(scope.column_name, listed)) or scope.names
         name, n_uses = Counter(self._given).most_common(1)[0]
         if n_uses > 1:

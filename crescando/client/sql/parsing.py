@@ -158,7 +158,7 @@ class _TreeBuilder:
             # The node limit stops exponential backtracking.
             (tree,) = Parser(max_nodes=5_000 + 4 * len(tokens)).parse(tokens, self._text)
         except (ParseError, RecursionError) as error:
-            found = next(iter(getattr(error, "errors", ())), {})
+            found: dict[str, Any] = next(iter(getattr(error, "errors", ())), {})
             if str(found.get("description", "Maximum")).startswith("Maximum"):
                 raise SqlError("the statement is nested too deeply; simplify it", self._text, 0) from None
             raise unexpected(self._text, self._written.get(found["col"], self._cursor.peek())) from None
@@ -168,8 +168,8 @@ class _TreeBuilder:
         return tree
 
     def _tokens(self) -> list[Any]:
-        from sqlglot.tokens import Token as Emitted
-        from sqlglot.tokens import TokenType as Type
+        from sqlglot.tokenizer_core import Token as Emitted
+        from sqlglot.tokenizer_core import TokenType as Type
 
         cursor, types = self._cursor, _token_types()
         plain = {"string": Type.STRING, "typed": Type.STRING, "quoted": Type.IDENTIFIER}

@@ -336,7 +336,7 @@ def test_a_list_may_be_bound_to_in() -> None:
     ("params", "said"),
     [
         ((), "no value for parameter 0"),
-        ((1, 2), "1 is not a parameter"),
+        ((1, 2), "remove the extra values"),
         ({"x": 1}, "no value for parameter 0"),
         ("1", r"write \('1',\)"),
         (([1],), "list"),
