@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import argparse
 import io
+import os
 import sys
+from contextlib import ExitStack
 
 from crescando.cli.target import MEMORY, add_target, is_missing, open_target
 from crescando.errors import CrescandoError, SpecError
 
 TERMINAL_ROWS = 50
+SHORT_SCRIPT = 20
+"""Up to this many statements, loading the compiled kernels would cost more time than it saves."""
 
 
 def add_to(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
@@ -79,6 +83,7 @@ def _read_input() -> str:
 
 def _sql(parsed: argparse.Namespace) -> int:
     from crescando.cli.interpreter import Interpreter, keyword, report, split_commands
+    from crescando.warming import VARIABLE
 
     if not parsed.statements and sys.stdin.isatty():
         raise SpecError(
@@ -87,7 +92,12 @@ def _sql(parsed: argparse.Namespace) -> int:
     scripts = [_read_input() if each == "-" else each for each in parsed.statements or ["-"]]
     commands = [each for script in scripts for each in split_commands(script)]
     _prepare_output(parsed)
-    with open_target(parsed, create=any(keyword(command) == "CREATE" for _, command in commands)) as store:
+    creates = any(keyword(command) == "CREATE" for _, command in commands)
+    with ExitStack() as stack:
+        if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
+            os.environ[VARIABLE] = "numpy"
+            stack.callback(os.environ.pop, VARIABLE)
+        store = stack.enter_context(open_target(parsed, create=creates))
         interpreter = Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows)
         for number, (line, command) in enumerate(commands, 1):
             try:
