@@ -13,7 +13,7 @@ import pytest
 
 import crescando
 from crescando.client.sql.analytic import database, extracts
-from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError, StatementError
+from crescando.errors import DeadlineError, ReadCancelledError, StatementError
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000000000000) n WHERE n % 7 = 3"
 JOIN = "SELECT sum(a.n + b.n) FROM a JOIN b USING (id)"
@@ -28,11 +28,26 @@ def store():
         yield opened
 
 
-def wait_for_queries(n):
-    end_s = time.monotonic() + 60
-    while len(database.database().running) != n:
-        assert time.monotonic() < end_s
-        time.sleep(0.002)
+@pytest.fixture
+def wait_for_queries(monkeypatch):
+    """Return a function that waits until DuckDB is running that many queries."""
+    running, run = [], database.Database.run
+
+    def counted(*args):
+        running.append(None)
+        try:
+            return run(*args)
+        finally:
+            running.pop()
+
+    def wait(n):
+        end_s = time.monotonic() + 60
+        while len(running) != n:
+            assert time.monotonic() < end_s
+            time.sleep(0.002)
+
+    monkeypatch.setattr(database.Database, "run", counted)
+    return wait
 
 
 def test_all_tables_are_read_at_one_position(store, monkeypatch):
@@ -50,14 +65,16 @@ def test_all_tables_are_read_at_one_position(store, monkeypatch):
 
 
 def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
-    def too_large(*args):
-        raise ReadFailedError("the result exceeds the limit")
+    def recorded(*args):
+        monkeypatch.undo()  # Even one page would exceed the lowered limit.
+        pins.append(pin(*args))
+        return pins[-1]
 
     pin, pins = extracts.pin, []
-    monkeypatch.setattr(extracts, "pin", lambda *args: pins.append(pin(*args)) or pins[-1])
+    monkeypatch.setattr(extracts, "pin", recorded)
     assert (store.sql("SELECT count(*) FROM a, a z").rows(), pins) == ([(4,)], [])
 
-    monkeypatch.setattr(extracts.Fetch, "by_reads", too_large)
+    monkeypatch.setattr("crescando.engine.scan.read.rowset.ANSWER_BYTES_MAX", 1)
     assert store.sql("SELECT count(*) FROM a, a z").rows() == [(4,)]
     with pytest.raises(crescando.errors.SnapshotExpiredError):
         pins[0].renew()
@@ -94,7 +111,7 @@ def test_concurrent_queries_see_their_own_extracts(store):
         assert list(pool.map(query, range(12))) == [[(10,)], [(20,)]] * 6
 
 
-def test_a_timeout_stops_duckdb(store):
+def test_a_timeout_stops_duckdb(store, wait_for_queries):
     with pytest.raises(DeadlineError):
         store.sql(ENDLESS, timeout_s=0.1)
 
@@ -102,7 +119,7 @@ def test_a_timeout_stops_duckdb(store):
     assert store.sql(JOIN).rows() == [(60,)]
 
 
-def test_cancel_stops_duckdb(store):
+def test_cancel_stops_duckdb(store, wait_for_queries):
     handle = store.sql_nowait(ENDLESS)
     wait_for_queries(1)
 
@@ -113,7 +130,7 @@ def test_cancel_stops_duckdb(store):
     wait_for_queries(0)
 
 
-def test_keyboard_interrupt_stops_duckdb(store):
+def test_keyboard_interrupt_stops_duckdb(store, wait_for_queries):
     def interrupt():
         wait_for_queries(1)
         signal.pthread_kill(threading.main_thread().ident, signal.SIGUSR1)

@@ -11,9 +11,6 @@ from functools import partial
 from itertools import count
 from typing import Any, NamedTuple
 
-from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import find_table, name_of, only, output_name
-
 from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.client.expressions.translate import Node
@@ -23,6 +20,8 @@ from crescando.client.sql.analytic.pushdown import Pushdown, Scan
 from crescando.client.sql.analytic.scalars import Context, Scalars, shared_type
 from crescando.client.sql.analytic.scope import Field, Query, Scope, Source, find_field
 from crescando.client.sql.analytic.terms import Callback, bounded
+from crescando.client.sql.parsing import Parsed
+from crescando.client.sql.translate import find_table, name_of, only, output_name
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.schema import COLUMNS_MAX, DataType
 
@@ -235,6 +234,8 @@ class Compiler:
 
     def _group(self, node: Node, scalars: Scalars) -> str:
         def key(item: Node) -> str:
+            if item.key in ("rollup", "cube") and not item.expressions:
+                raise self._parsed.error(node, f"write GROUP BY {_GROUPINGS[item.key]} (column, ...)")
             if item.key in _GROUPINGS:
                 return f"{_GROUPINGS[item.key]}({', '.join(map(key, item.expressions))})"
             return self._key(scalars, item, prefers_output=False)
@@ -304,6 +305,8 @@ class Compiler:
             else:
                 source = self._series(node.this, alias, lateral or outer)
         elif _is_parenthesized_item(node):
+            if alias:
+                raise self._parsed.error(alias, "an alias for a join is not supported; use a subquery")
             self._only(node, "this", "joins")
             source = self._item(node.this, outer, lateral)
         else:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import atexit
 import inspect
 import os
 import re
@@ -72,14 +71,6 @@ def database() -> Database:
         return _instances[os.getpid()]
 
 
-@atexit.register
-def _stop_queries() -> None:
-    """Stop running queries, whose threads would abort an exiting interpreter."""
-    if instance := _instances.get(os.getpid()):
-        for cancellation in tuple(instance.running):
-            cancellation.cancel()
-
-
 class Database:
     """An empty in-memory database. Each query has its own connection, which holds its extracts."""
 
@@ -94,7 +85,6 @@ class Database:
             raise StatementError(f"{needed}, not {duckdb.__version__}; {fix}")
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
-        self.running: set[Cancellation] = set()
         self.root: Any = duckdb.connect(config=_CONFIG)
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
@@ -111,7 +101,6 @@ class Database:
         with connection, cancellation.calling(partial(_interrupt, connection, ended)):
             try:
                 ended.clear()
-                self.running.add(cancellation)
                 for n, (names, pages) in enumerate(zip(program.inputs, tables, strict=True)):
                     cancellation.check()
                     parts = [_to_arrow(names, page._columns) for page in pages]
@@ -122,7 +111,6 @@ class Database:
                 cancellation.check()
                 raise self._translated(error, program) from error
             finally:
-                self.running.discard(cancellation)
                 ended.set()
         return list(map(_from_arrow, result.columns, (field.type for field in program.fields)))
 

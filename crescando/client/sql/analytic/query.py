@@ -8,8 +8,6 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import TypeVar
 
-from crescando.client.sql.parsing import Parsed
-
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Catalog, Desk
@@ -22,8 +20,10 @@ from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Compiler, Program
 from crescando.client.sql.analytic.database import database
 from crescando.client.sql.analytic.extracts import Fetch
+from crescando.client.sql.parsing import Parsed
 from crescando.errors import DeadlineError
 from crescando.protocol.requests import SchemaChanged
+from crescando.types import Position
 
 T = TypeVar("T")
 
@@ -53,7 +53,9 @@ class AnalyticQuery:
             duck = database()
             pages = desk.fetch_tables(Fetch(program.extracts, end_s, worker)) if program.extracts else []
             names = tuple(field.name for field in program.fields)
-            return Answer.of(pages[0][0].position if pages else 0, names, duck.run(program, pages, worker))
+            return Answer.of(
+                pages[0][0].position if pages else Position(0), names, duck.run(program, pages, worker)
+            )
 
         def work() -> None:
             try:
@@ -63,8 +65,9 @@ class AnalyticQuery:
             woken.set()
 
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
+        # The interpreter must not exit while the thread is inside DuckDB, so it is no daemon.
         try:
-            threading.Thread(target=work, name="crescando-query", daemon=True).start()
+            threading.Thread(target=work, name="crescando-query", daemon=False).start()
             with cancellation.calling(woken.set):
                 if not woken.wait(seconds):
                     raise DeadlineError(f"the query did not complete within {seconds:g} s and was cancelled")

@@ -11,8 +11,6 @@ from dataclasses import dataclass, field
 from datetime import datetime
 from typing import Any, cast
 
-from crescando.client.sql.translate import AGGREGATES, StatementTranslator
-
 from crescando.client.binder.bind import Binder
 from crescando.client.data.constant import Constant
 from crescando.client.expressions.exact import compared
@@ -23,6 +21,7 @@ from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.pushdown import Pushdown, Scan
 from crescando.client.sql.analytic.scope import Field, Query, Scope, find
 from crescando.client.sql.analytic.terms import Bindings, Writer, bounded, can_fail, converted, sql_type
+from crescando.client.sql.translate import AGGREGATES, StatementTranslator
 from crescando.engine.statement.functions import TEMPORAL, aggregate_type, common_type
 from crescando.engine.statement.shape import Term
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
@@ -164,6 +163,8 @@ class Scalars(StatementTranslator):
                 return self._clock(node.name.lower())
         if key in _MODIFIERS or (key == "anonymous" and node.this in _SIGNATURES):
             return self._leaf(self._call(node))
+        if key == "anonymous" and node.this == "generate_series":
+            raise self._refusal(node, "generate_series() is not supported outside FROM")
         if key in _QUERIES:
             query = self._subquery(node, 1)
             return self._leaf(Field("subquery", f"({query.sql})", query.fields[0].type))
@@ -333,7 +334,7 @@ class Scalars(StatementTranslator):
 
     def _frame(self, spec: Node) -> str:
         def word(name: str, *allowed: str) -> str:
-            if (found := spec.text(name).upper()) not in allowed:
+            if (found := str(spec.text(name)).upper()) not in allowed:
                 raise self._refusal(spec, f"invalid window frame; expected {' or '.join(allowed)}")
             return found
 

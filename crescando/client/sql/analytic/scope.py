@@ -6,12 +6,11 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, TypeVar
 
-from crescando.client.sql.parsing import Parsed
-from crescando.client.sql.translate import name_of, only
-
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.pushdown import Origin, Scan
+from crescando.client.sql.parsing import Parsed
+from crescando.client.sql.translate import name_of, only
 from crescando.errors import UnknownColumnError
 from crescando.schema import DataType
 
