@@ -110,6 +110,7 @@ def placing(schema: TableSchema) -> Placing | None:
     """Give how a table's rows are placed, or None if that takes longer than looking it up."""
     if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
+    assert not isinstance(schema.partition, CustomPartition)
     return Placing(key.id, partial(_number_positions, schema.partition, key.type))
 
 
