@@ -290,7 +290,7 @@ def test_workers_elsewhere_load_over_tls(store: crescando.Store[Cluster], tmp_pa
                     }
                 )
             receipt = part.finish()
-    assert len(receipt.chunks) > 6
+    assert len(receipt.chunks) >= 6
     assert load.commit([receipt]).inserted == 120_000
     assert store.table("seats").count() == 120_000
 

@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 
 from crescando.client.data.columns import null_column, take
 from crescando.client.data.intake import Intake, take_in
-from crescando.client.execution.inserts import ROWS_MAX, place_rows
+from crescando.client.execution.inserts import place_rows
 from crescando.engine.statement.partition import with_positions
 from crescando.engine.statement.ranges import ranges_of_positions
 from crescando.engine.statement.shape import Column, Kind, Shape, encode_parameters
@@ -24,7 +24,10 @@ from crescando.errors import StatementError, TypeMismatchError
 from crescando.schema import TableSchema
 from crescando.types import Scope
 
-COLLECTED_ROWS = 8 * ROWS_MAX
+ROWS_MAX = 32_768
+"""Rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
+
+COLLECTED_ROWS = 2 * ROWS_MAX
 """Rows that are collected before chunks are cut."""
 
 COLLECTED_BYTES = 32 << 20
@@ -88,7 +91,7 @@ class Chunks:
 
     def rest(self, borders: tuple[int, ...]) -> Iterator[Chunk]:
         """Give what is left as chunks."""
-        waiting, n_rows = self._waiting, self._n_rows
+        waiting, n_rows, n_bytes = self._waiting, self._n_rows, self._n_bytes
         self.clear()
         if not n_rows:
             return
@@ -99,7 +102,9 @@ class Chunks:
             positions.sort()
         columns = with_positions(self.schema, columns, positions)
         order = np.argsort(positions, kind="stable")
-        for part in _cut(order, positions[order], np.array(sorted(borders), np.uint64)):
+        # The margin avoids encoding a chunk only to split it.
+        size = min(ROWS_MAX, max(1, 3 * CHUNK_BYTES_MAX * n_rows // (4 * n_bytes)))
+        for part in _cut(order, positions[order], np.array(sorted(borders), np.uint64), size):
             yield from self._chunks_of(columns, positions, np.sort(part))
 
     def clear(self) -> None:
@@ -151,10 +156,10 @@ class Chunks:
 
 
 def _cut(
-    order: NDArray[np.int64], positions: NDArray[np.uint64], borders: NDArray[np.uint64]
+    order: NDArray[np.int64], positions: NDArray[np.uint64], borders: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
     """Cut rows that ascend by position where arcs begin, and where there are too many."""
     cuts = [0, *np.searchsorted(positions, borders).tolist(), len(order)]
     for start, stop in pairwise(cuts):
-        for first in range(start, stop, ROWS_MAX):
-            yield order[first : min(first + ROWS_MAX, stop)]
+        for first in range(start, stop, size):
+            yield order[first : min(first + size, stop)]
