@@ -6,6 +6,7 @@ The final rules therefore depend on the whole file and not on a sample.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any
@@ -276,6 +277,9 @@ class StringInput:
             if kind.is_float and "inexact" in facts:
                 self._warn(profile.about("inexact", f"was rounded to {kind.value}"))
             return Rule(kind, mark)
+        if profile.whole == 5 and re.search(r"(?i)(?<![a-z])dat(e|um)$", profile.name):
+            problem = "was loaded as a number; if it is a spreadsheet date, save it formatted as a date"
+            self._warn(profile.about(profile.having(numbers.FORMS)[0], problem))
         if "huge" in facts and is_whole:
             return self._widen(profile, "huge", "does not fit int64")
         if is_whole or "inexact" not in facts:
@@ -323,7 +327,8 @@ class StringInput:
             return not self._layout and marker in (self._options.null or ())
         if marker in ("", NULL) or self._options.null is not None:
             return True
-        if self._columns.is_required(profile.name) or self._columns.option(profile.name, self._options.types):
+        given = self._columns.option(profile.name, self._options.types)
+        if given or self._columns.is_required(profile.name):
             return False
         if not quoted and "quoted" in profile.facts and "unquoted" not in profile.facts:
             return True

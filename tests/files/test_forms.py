@@ -136,6 +136,12 @@ def test_doubtful_values_stay_strings_with_a_warning(files, values):
     assert [value for _, value in files.rows()] == values
 
 
+def test_serial_dates_stay_numbers_with_a_warning(files):
+    (warning,) = files.load("Order Date,n\n45322,45322\n").warnings
+    assert "column 'order_date'" in warning
+    assert files.rows() == [(45322, 45322)]
+
+
 def test_na_is_null_except_among_two_letter_codes(files):
     files.load("id,n,tail,country\n1,5,N14228,DE\n2,NA,NA,NA\n")
     assert files.rows()[1] == (2, None, None, "NA")
