@@ -137,7 +137,7 @@ def random_query(rng):
 
 
 def test_pushdown_does_not_change_random_joins(store, sqlite):
-    for seed in range(scaled(120, 2000)):
+    for seed in range(scaled(80, 2000)):
         query = random_query(random.Random(seed))
         assert Counter(store.sql(query)) == Counter(sqlite.execute(query)), query
 

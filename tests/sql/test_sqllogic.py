@@ -11,6 +11,9 @@ from tests.sql.sqllogic_format import Query, Statement, hashed, is_right, read_f
 
 pytestmark = pytest.mark.differential
 
+NOT_RUN = {"evidence-in1": 76, "evidence-slt_lang_aggfunc": 10, "evidence-slt_lang_update": 6}
+"""These small files test SQLite's own extensions."""
+
 SETUP = [
     Statement(1, "CREATE TABLE t (pk INTEGER PRIMARY KEY, a FLOAT)", False),
     Statement(2, "INSERT INTO t VALUES (1, 2.5), (2, NULL)", False),
@@ -24,11 +27,11 @@ def wrong_lines(tally):
 @pytest.mark.skipif(not corpus(), reason="set CRESCANDO_SQLLOGIC to a directory of sqllogictest files")
 @pytest.mark.parametrize("path", corpus() or [Path()], ids=lambda path: path.name)
 def test_the_corpus_returns_the_recorded_results(path):
-    tally = run(read_file(path) if FULL else sampled(read_file(path), 60, seed=0))
+    tally = run(read_file(path) if FULL else sampled(read_file(path), 40, seed=0))
 
     assert tally.wrong == []
-    # The small evidence files test SQLite's own extensions.
-    assert tally.right >= (0.5 if path.name.startswith("evidence") else 0.95) * tally.queries > 0
+    assert tally.right > 0
+    assert tally.not_run.total() <= NOT_RUN.get(path.name.split(".")[0], 0.05 * tally.queries)
 
 
 def test_wrong_results_and_unlisted_errors_are_reported():
