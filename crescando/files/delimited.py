@@ -36,6 +36,7 @@ from crescando.files.source import RECORD_BYTES_MAX, Source, count_lines
 _QUOTED = b"\xff"
 _NUL = b"\xfe"
 
+_FOOTER_ROWS = 10
 _SAMPLE_BYTES = 1 << 20
 _NONE = np.zeros(0, np.int64)
 
@@ -164,7 +165,8 @@ class DelimitedReader:
                 self._findings.notes["empty"] = f"skipped {counted(n_empty, 'empty row')}"
             last = batch if len(batch.lines) else last
             if is_last and last and self._options.skip_footer is None:
-                self._check_totals(last)
+                for index in range(-min(_FOOTER_ROWS, len(last.lines)), 0):
+                    self._check_totals(last, index)
             if len(batch.lines):
                 yield batch
 
@@ -238,19 +240,19 @@ class DelimitedReader:
                 )
         return np.asarray(widths == len(names))
 
-    def _check_totals(self, batch: Batch) -> None:
+    def _check_totals(self, batch: Batch, index: int) -> None:
         row = [
-            (name, cells.values[int(cells.codes[-1])].as_py().strip(), cells)
+            (name, cells.values[int(cells.codes[index])].as_py().strip(), cells)
             for name, cells in batch.columns.items()
         ]
         (name, label, cells), *others = [each for each in row if each[1]] or row
         if not re.fullmatch(TOTAL, label) or not any(re.search(r"\d", value) for _, value, _ in others):
             return
-        line, problem = int(batch.lines[-1]), f"{shown(label)} looks like a totals row"
-        if not cells.quoted[cells.codes[-1]] or self.layout.quotes_all:
+        line, problem = int(batch.lines[index]), f"{shown(label)} looks like a totals row"
+        if index == -1 and (not cells.quoted[cells.codes[index]] or self.layout.quotes_all):
             fix = "specify --skip-footer 1 to omit it, or --skip-footer 0 to load it"
             raise FileError(f"{problem}; {fix}", line, name)
-        self._findings.warnings["total"] = f"line {line}: {problem} and was loaded; --skip-footer 1 omits it"
+        self._findings.warnings["total"] = f"line {line}: {problem} and was loaded; see --skip-footer"
 
 
 def _cells(array: Any, is_marked: bool) -> Cells:

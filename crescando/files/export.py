@@ -35,7 +35,8 @@ from crescando.files.source import FORMATS, format_of, local_path
 
 _BATCH_BYTES = 4 << 20
 _NEEDS_QUOTES = (
-    rf"[,;|\t\r\n\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)|^[-+−]?\.?\d[-+\d.eE'’\pZ]*$"
+    rf"[,;|\t\r\n\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)"
+    r"|^[-+−]?\.?\d[\d.'’\pZ]*(?:[eE][-+]?\d+)?$"
     rf"|^(?:|{TOTAL}|(?i:true|false|[-+]?(?:nan|inf|infinity))|{'|'.join(MARKERS[1:])}|\\N)$"
 )
 """Strings that a reader could take for structure, NULL or another type."""

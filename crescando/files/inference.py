@@ -233,6 +233,8 @@ class StringInput:
             self._note(profile, f"string, to preserve codes such as {shown(profile.facts[codes[0]][1])}")
         elif self._layout and family == "number" and all(numbers.FORMS[name].is_weak for name in forms):
             self._widen(profile, forms[0], "may be a code")
+        elif self._layout and set(forms) == {"1", "1e5"}:
+            self._widen(profile, "1e5", "may be a code")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
             self._note(profile, "string, because its values are quoted (--type converts them)")
         else:

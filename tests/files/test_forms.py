@@ -121,6 +121,7 @@ def test_values(files, values, options, expected):
         ["1.5", "2,5"],
         ["1", "0x10"],
         ["12E3", "45E6"],
+        ["12E3", "1234"],
         ["+49", "+1"],
         ["192.168.100.200"],
         ["$5", "$6"],
@@ -140,6 +141,11 @@ def test_serial_dates_stay_numbers_with_a_warning(files):
     (warning,) = files.load("Order Date,n\n45322,45322\n").warnings
     assert "column 'order_date'" in warning
     assert files.rows() == [(45322, 45322)]
+
+
+def test_totals_above_a_footnote_are_reported(files):
+    (warning,) = files.load("a,n\nx,1\nTotal,1\nSource: ledger,\n").warnings
+    assert warning.startswith("line 3: 'Total'")
 
 
 def test_na_is_null_except_among_two_letter_codes(files):
