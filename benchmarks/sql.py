@@ -165,9 +165,9 @@ def load_memory(path: Path, sample: Path) -> tuple[int, int, int]:
 
 
 def compare_memory(path: Path, rows: int | None) -> None:
-    """Load one and ten times the file, each in a new process."""
+    """Load multiples of the file, each in a new process."""
     write_csv(sample := path.with_name("sample.csv"), 100)
-    for copies in (1, 10):
+    for copies in (1, 3, 10, 20):
         expected = write_csv(path, rows, copies)
         with ProcessPoolExecutor(1, get_context("spawn")) as pool:
             n_rows, table, growth = pool.submit(load_memory, path, sample).result()

@@ -149,7 +149,7 @@ def test_a_missing_duckdb_is_explained(store, monkeypatch):
     monkeypatch.setattr(database, "_instances", {})
     monkeypatch.setitem(sys.modules, "duckdb", None)
 
-    with pytest.raises(StatementError, match=r"pip install 'crescando\[sql\]'"):
+    with pytest.raises(StatementError, match=r"pip install 'duckdb>=2'"):
         store.sql(JOIN)
     assert store.sql("SELECT sum(n) FROM a").rows() == [(30,)]
 

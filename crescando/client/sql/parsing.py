@@ -37,14 +37,16 @@ _UNRESERVED = (
 _PHRASES = {"group": "by", "order": "by", "partition": "by", "grouping": "sets", "similar": "to"}
 _OTHER_STATEMENTS = {
     **dict.fromkeys((
-        "analyze", "attach", "call", "checkpoint", "comment", "describe", "detach", "execute", "export",
+        "analyze", "attach", "call", "checkpoint", "comment", "detach", "execute", "export",
         "grant", "import", "install", "load", "lock", "pragma", "prepare", "reindex", "reset", "revoke",
-        "set", "show", "use", "vacuum",
+        "set", "use", "vacuum",
     ), ""),
     **dict.fromkeys(
         ("begin", "start", "commit", "end", "rollback", "savepoint", "release"),
         "each statement commits by itself",
     ),
+    "describe": "use table.schema, or .schema in the shell",
+    "show": "use store.tables(), or .tables in the shell",
     "copy": "use crescando load or crescando export",
     "merge": "use INSERT ... ON CONFLICT",
     "truncate": "use DELETE FROM",

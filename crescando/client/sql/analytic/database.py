@@ -76,7 +76,7 @@ class Database:
 
     def __init__(self) -> None:
         needed = "joins, subqueries, window functions and similar queries need DuckDB 2.0 or newer"
-        fix = "run: pip install 'crescando[sql]'"
+        fix = "run: pip install 'duckdb>=2'"
         try:
             import duckdb
         except ImportError:
