@@ -14,8 +14,9 @@ from contextlib import ExitStack, nullcontext, suppress
 from dataclasses import replace
 
 from crescando import __version__
-from crescando.cli import backups, certs, clusters, elastic, files, plugins, restart, sql, starter
+from crescando.cli import backups, certs, clusters, dashboard, elastic, files, plugins, restart, sql, starter
 from crescando.cli.output import printable
+from crescando.dashboard import PORT
 from crescando.errors import CrescandoError
 
 QUICK_ROWS, QUICK_OPERATIONS = 20_000, 3_000
@@ -82,10 +83,19 @@ def _parser() -> argparse.ArgumentParser:
         action="store_true",
         help="use the cluster started from this directory with 'crescando up'; kills real processes",
     )
+    demo.add_argument(
+        "--dashboard",
+        nargs="?",
+        type=int,
+        const=PORT,
+        metavar="PORT",
+        help=f"serve the dashboard during the run and until Ctrl-C (port {PORT} if no value is given)",
+    )
     demo.set_defaults(run=_demo)
     starter.add_to(commands)
     certs.add_to(commands)
     clusters.add_to(commands)
+    dashboard.add_to(commands)
     restart.add_to(commands)
     elastic.add_to(commands)
     backups.add_to(commands)
@@ -103,7 +113,7 @@ def _positive(text: str) -> int:
 def _demo(parsed: argparse.Namespace) -> int:
     from crescando.demo.progress import Silence, bars
     from crescando.demo.report import print_report
-    from crescando.demo.story import Plan, run
+    from crescando.demo.story import Plan, open_embedded, run
     from crescando.demo.verbs import TABLE
 
     standard = Plan(seed=parsed.seed)
@@ -114,14 +124,23 @@ def _demo(parsed: argparse.Namespace) -> int:
         rows=QUICK_ROWS if quick else None,
     )
     with ExitStack() as stack:
-        open_store, kill = None, None
+        store, kill = None, None
         if parsed.cluster:
             store, replication, kill = stack.enter_context(clusters.demonstrated(TABLE))
-            plan, open_store = replace(plan, replication=replication), lambda **_: nullcontext(store)
-        progress = stack.enter_context(nullcontext(Silence()) if parsed.json else bars())
-        report = run(plan, progress, open_store, kill)
-    if parsed.json:
-        print(report.to_json())
-    else:
-        print_report(report)
+            plan = replace(plan, replication=replication)
+        if parsed.dashboard is not None:
+            if parsed.cluster:
+                url = stack.enter_context(dashboard.serving(None, parsed.dashboard))
+            else:
+                store = stack.enter_context(open_embedded())
+                url = store.cluster.serve_dashboard(parsed.dashboard)
+            print(f"dashboard: {url}", file=sys.stderr)
+        with nullcontext(Silence()) if parsed.json else bars() as progress:
+            report = run(plan, progress, None if store is None else lambda **_: nullcontext(store), kill)
+        if parsed.json:
+            print(report.to_json(), flush=True)
+        else:
+            print_report(report)
+        if parsed.dashboard is not None:
+            dashboard.wait_for_interrupt(url, sys.stderr)
     return 1 if report.failures() else 0

@@ -31,8 +31,12 @@ from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes
 from crescando.consensus.base import ReadRounds
+from crescando.dashboard import PORT
+from crescando.dashboard.server import Dashboard
 from crescando.durability.directory import locked
 from crescando.errors import CrescandoError, DeadlineError, DiskError, SpecError
+from crescando.nodes.health import Health, embedded_health
+from crescando.nodes.inspection import describe_processes
 from crescando.nodes.monitoring import Monitor
 from crescando.nodes.serving import Server
 from crescando.registry import Choice
@@ -103,6 +107,7 @@ class Cluster(Administration):
             self._processes = Processes(self._loop, self._transport, self._scanner)
             undo.callback(self._loop.call, self._stop)
             self._monitor = Monitor.embedded(self._loop, self._processes)
+            self._dashboard = Dashboard(self._health)
             self._routers = RouterGroup(self._processes, self._assembly, self._loop, seed)
             self._processes.on_disk_error = self._on_disk_error
             self._standbys = Standbys(
@@ -172,6 +177,22 @@ class Cluster(Administration):
             If the address is unusable, metrics are already served, or the ``metrics`` extra is missing.
         """
         return self._monitor.start(host, port)
+
+    def serve_dashboard(self, port: int = PORT, *, host: str = "127.0.0.1") -> str:
+        """Serve a read-only status page until the store is closed; return its URL.
+
+        Port 0 selects a free port. The page is unauthenticated.
+
+        Raises
+        ------
+        SpecError
+            If the address is unusable or the dashboard is already served.
+        """
+        return self._dashboard.start(host, port)
+
+    def _health(self) -> Health:
+        described = self._loop.call(lambda: describe_processes(self._processes, (), (), 0))
+        return embedded_health(described, is_durable=self.path is not None)
 
     # Administration.
 
@@ -349,6 +370,7 @@ class Cluster(Administration):
             self.on_shutdown()
         self._monitor.stop()
         deadline_s = time.monotonic() + timeout_s
+        self._dashboard.stop(timeout_s)
         self.leave(timeout_s)
         for backend in list(self._backends.values()):
             backend.abandon("the store was closed before the operation completed")

@@ -128,6 +128,12 @@ class Saboteur:
         self.kills.append(Kill(failure.what, str(process), n_done, in_flight))
 
 
+def open_embedded(opener: Callable[..., Any] | None = None) -> Any:
+    """Open a store with the demo's process counts, by default with `crescando.open`."""
+    opener = opener or crescando.open
+    return opener(routers=ROUTERS, storages=STORAGES, supers=SUPERS, replication=REPLICATION)
+
+
 def run(
     plan: Plan,
     progress: Telling,
@@ -153,9 +159,8 @@ def run(
     clock = _Phases(progress)
     with clock.phase("reading the flights"):
         flights = load_flights(plan.rows)
-    opener = crescando.open if open_store is None else open_store
     verdict = Verdict()
-    with opener(routers=ROUTERS, storages=STORAGES, supers=SUPERS, replication=REPLICATION) as store:
+    with open_embedded(open_store) as store:
         with clock.phase("loading", len(flights)):
             loaded = _load(store, flights, progress)
         workload = Workload(flights, plan.seed)

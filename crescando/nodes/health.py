@@ -7,8 +7,10 @@ wrong shows also when nothing can be ordered any more.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Set
-from dataclasses import asdict, dataclass
+from dataclasses import asdict, dataclass, replace
 from typing import Any
+
+from msgspec import structs
 
 from crescando.administration.status import changes_of, extent, healing_obstacle, replication_of
 from crescando.errors import RemoteProtocolError
@@ -171,10 +173,33 @@ def look(file: ClusterFile, credentials: FileCredentials) -> Health:
     config = _newest(told)
     retired = () if config is None else config.retired
     nodes = tuple(_health_of(seat, told[seat.node], is_retired=seat.node in retired) for seat in file.seats)
-    diagnosis = Diagnosis(file, {node.seat.node: node.described for node in nodes if node.described}, config)
+    return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)
+
+
+def embedded_health(described: Described, *, is_durable: bool) -> Health:
+    """Assess an embedded store as a cluster with one node for each process."""
+    config = decode_config(described.config) if described.config else None
+    routers = {router.node for router in described.routers}
+    nodes = []
+    for host in described.hosts:
+        role, node, _ = host.process
+        has_left = role == "router" and not host.is_running and node not in routers
+        is_retired = config is not None and (has_left or node in config.retired)
+        heard = Heard(structs.replace(described, hosts=(host,)), described.now_s, described.now_s)
+        nodes.append(_health_of(Seat(role, node, "", 0), heard, is_retired=is_retired))
+    health = _assess("embedded store", tuple(nodes), config, is_durable=is_durable)
+    # The hints name commands that need a cluster file.
+    return replace(health, problems=tuple(replace(problem, hint="") for problem in health.problems))
+
+
+def _assess(
+    name: str, nodes: tuple[NodeHealth, ...], config: StoreConfig | None, *, is_durable: bool
+) -> Health:
+    replies = {node.seat.node: node.described for node in nodes if node.described}
+    diagnosis = Diagnosis([node.seat for node in nodes], replies, config, is_durable=is_durable)
     leads = [node.host.lead for node in nodes if node.host is not None and node.host.lead is not None]
     return Health(
-        name=file.name,
+        name=name,
         nodes=nodes,
         lead=max(set(leads), key=lambda lead: (leads.count(lead), lead), default=None),
         config=config,

@@ -7,12 +7,12 @@ not respond may still hold its rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
 from crescando.administration.status import changes_of, extent, healing_obstacle
-from crescando.nodes.clusterfile import ClusterFile
+from crescando.nodes.clusterfile import Seat
 from crescando.protocol.discovery import Described
 from crescando.routing.store import ReplicaSet, StoreConfig
 from crescando.types import ProcessId
@@ -39,9 +39,15 @@ class Diagnosis:
     """Interprets the replies of the responding nodes, given by node name, and the newest configuration."""
 
     def __init__(
-        self, file: ClusterFile, replies: Mapping[str, Described], config: StoreConfig | None
+        self,
+        seats: Sequence[Seat],
+        replies: Mapping[str, Described],
+        config: StoreConfig | None,
+        *,
+        is_durable: bool,
     ) -> None:
-        self._file = file
+        self._seats = seats
+        self._is_durable = is_durable
         self._replies = replies
         self._config = config
         self._running = {x.process: x for reply in replies.values() for x in reply.hosts if x.is_running}
@@ -73,7 +79,7 @@ class Diagnosis:
         return bool(reply.hosts) or not reply.routers
 
     def _missing_data(self, *, has_majority: bool) -> Iterator[Problem]:
-        is_durable = self._file.data_dir is not None
+        is_durable = self._is_durable
         missing = {arc: owners for arc, owners in self._owners().items() if not self._n_running(owners)}
         # A minority may hold an outdated configuration, whose ranges have since moved elsewhere.
         can_be_lost = has_majority and not is_durable
@@ -102,14 +108,14 @@ class Diagnosis:
             for reply in self._replies.values()
             if reply.routers
         ]
-        founders = tuple(x.process for x in self._file.seats if x.role == "router" and x.is_founding)
+        founders = tuple(x.process for x in self._seats if x.role == "router" and x.is_founding)
         members = max(views)[2] if views else founders
         n_running = self._n_running(members)
         if 2 * n_running > len(members):
             return
-        if self._file.data_dir is not None:
+        if self._is_durable:
             hint = _FROM_DISK
-        elif all(self._is_empty(seat.node) for seat in self._file.seats if seat.role == "storage"):
+        elif all(self._is_empty(seat.node) for seat in self._seats if seat.role == "storage"):
             hint = f"no storage node holds rows; {_FROM_BACKUP}"
         else:
             hint = _FROM_STORAGES

@@ -1,0 +1,121 @@
+"""The content of the page as JSON values. None stands for a figure that is unknown."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any
+
+from crescando.administration.plans import describe
+from crescando.administration.status import changes_of
+from crescando.nodes.health import Health, NodeHealth
+from crescando.routing.rubberband.config import Rubberband
+from crescando.routing.store import StoreConfig
+from crescando.types import RING_MAX
+
+_COUNTERS = ("operations", "cycles", "cycle_us", "commits", "aborts")
+_GAUGES = ("rows", "queued", "memory_bytes", "memory_limit", "feeds", "feed_lag")
+
+
+def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
+    """Return the state of a cluster, with rates since the previous sample."""
+    config = health.config
+    earlier = {node.seat: node for node in previous.nodes} if previous else {}
+    values = [_values(node, earlier.get(node.seat)) for node in health.nodes]
+    nodes: list[dict[str, Any]] = [
+        {
+            "name": node.seat.node,
+            "role": node.seat.role,
+            "state": _state(node, health),
+            "is_faulty": bool(node.fault) or _has_failed(node, config),
+            **_figures([own]),
+        }
+        for node, own in zip(health.nodes, values, strict=True)
+    ]
+    warnings = [{"message": problem.message, "hint": problem.hint} for problem in health.problems]
+    if faulty := [f"{node['name']} ({node['state']})" for node in nodes if node["is_faulty"]]:
+        warnings.append({"message": f"Faulty nodes: {', '.join(faulty)}", "hint": ""})
+    ring = zip(config.ring.ids, config.ring.processes, strict=True) if isinstance(config, Rubberband) else ()
+    return {
+        "name": health.name,
+        "is_healthy": health.is_well,
+        "leader": next((node["name"] for node in nodes if node["state"] == "leader"), None),
+        "warnings": warnings,
+        "nodes": nodes,
+        "totals": _figures(values),
+        "ring": [{"at": at / RING_MAX, "name": process.node} for at, process in ring],
+        "ranges": None if config is None else list(_ranges(health, config)),
+        "tables": None if config is None else [table.name for table in config.tables],
+        "moves": None if config is None else list(_moves(config)),
+    }
+
+
+def _has_failed(node: NodeHealth, config: StoreConfig | None) -> bool:
+    return node.host is not None and config is not None and node.host.process in config.failed
+
+
+def _state(node: NodeHealth, health: Health) -> str:
+    # Not `node.fault`: the reason for a stop may quote row values, and the page is unauthenticated.
+    host, config = node.host, health.config
+    if node.is_removed:
+        return "removed"
+    if node.described is None:
+        return "not responding"
+    if host is None:
+        return "starting"
+    if node.fault:
+        return "no leader" if host.is_running else "stopped"
+    if _has_failed(node, config):
+        return "declared failed"
+    if host.process == health.lead and host.counters.get("leads"):
+        return "leader"
+    if host.is_standby or (config is not None and host.process in config.standbys):
+        return "standby"
+    return "not ready" if node.described.readiness else "ready"
+
+
+def _values(node: NodeHealth, earlier: NodeHealth | None) -> dict[str, float]:
+    """Return a node's gauges, and the increase of its counters per second."""
+    if node.host is None or node.described is None or not node.host.is_running:
+        return {}
+    now = node.host.counters
+    values: dict[str, float] = {key: now[key] for key in _GAUGES if key in now}
+    if earlier and earlier.host and earlier.described and earlier.host.process == node.host.process:
+        # The node's own clock excludes the time spent waiting for other nodes.
+        then, elapsed_s = earlier.host.counters, node.described.now_s - earlier.described.now_s
+        increases = {key: now[key] - then[key] for key in _COUNTERS if key in now and key in then}
+        if elapsed_s > 0 and all(n >= 0 for n in increases.values()):
+            values |= {key: n / elapsed_s for key, n in increases.items()}
+    return values
+
+
+def _figures(nodes: Sequence[Mapping[str, float]]) -> dict[str, float | None]:
+    figures: dict[str, float | None] = {}
+    for key in (*_COUNTERS, *_GAUGES):
+        known = [values[key] for values in nodes if key in values]
+        figures[key] = (max(known) if key == "feed_lag" else sum(known)) if known else None
+    cycles = figures.pop("cycles")
+    for key, total in (("per_scan", figures["operations"]), ("latency_us", figures.pop("cycle_us"))):
+        figures[key] = total / cycles if cycles and total is not None else None
+    return figures
+
+
+def _ranges(health: Health, config: StoreConfig) -> Iterator[dict[str, Any]]:
+    # The configuration lags behind a failure.
+    running = {node.host.process for node in health.nodes if node.host and node.host.is_running}
+    for each in config.replica_sets():
+        yield {
+            "low": each.key_range.low / RING_MAX,
+            "high": each.key_range.high / RING_MAX,
+            "table": each.table,
+            "replicas": [owner.node for owner in each.owners if owner in running],
+            "replication": each.replication,
+        }
+
+
+def _moves(config: StoreConfig) -> Iterator[dict[str, Any]]:
+    for change in changes_of(config):
+        yield {
+            "title": describe(change.transformation),
+            "done": len(change.ready),
+            "total": len(change.copies),
+        }
