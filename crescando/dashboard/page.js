@@ -55,6 +55,7 @@ const span = (history) => history.at(-1).time_s - history[0].time_s;
 function figure({ totals, history }, [title, key, format, caption]) {
   const known = history.map((sample) => sample[key]).filter((value) => value !== null);
   const peak = known.length ? Math.max(...known) : null;
+  if (peak === null) return html("section", {}, html("h2", {}, title), html("b", {}, "–"), note("no data"));
   const steps = history.map((sample, i) => {
     if (sample[key] === null) return "";
     const x = (sample.time_s - history[0].time_s) / (span(history) || 1);

@@ -50,7 +50,8 @@ def view_of(health: Health, previous: Health | None) -> dict[str, Any]:
 
 
 def _has_failed(node: NodeHealth, config: StoreConfig | None) -> bool:
-    return node.host is not None and config is not None and node.host.process in config.failed
+    # By name: a restarted node is a new, empty process, and its former replicas are still missing.
+    return config is not None and any(process.node == node.seat.node for process in config.failed)
 
 
 def _state(node: NodeHealth, health: Health) -> str:
@@ -64,8 +65,8 @@ def _state(node: NodeHealth, health: Health) -> str:
         return "starting"
     if node.fault:
         return "no leader" if host.is_running else "stopped"
-    if _has_failed(node, config):
-        return "declared failed"
+    if config is not None and _has_failed(node, config):
+        return "declared failed" if host.process in config.failed else "failed, restarted empty"
     if host.process == health.lead and host.counters.get("leads"):
         return "leader"
     if host.is_standby or (config is not None and host.process in config.standbys):

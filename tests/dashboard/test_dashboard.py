@@ -74,6 +74,9 @@ def test_the_page_shows_an_escaped_name_a_killed_node_and_stale_data(tmp_path):
         assert page.texts("#ring .bad") == ["s2", "1 of 2"]
         assert page.texts(".missing") == ["0% to 50%: s1 (1 of 2)", "50% to 100%: s1 (1 of 2)"]
 
+        store.cluster.start_storage("s2", timeout_s=PATIENCE_S)
+        page.wait("#nodes .bad", "failed, restarted empty")
+
         store.close()
         page.wait("#stale", "Stale data")
         page.wait("#health", "stale")
