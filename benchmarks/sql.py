@@ -25,7 +25,7 @@ import pyarrow as pa
 import crescando
 from benchmarks.application.systems import Outcomes, open_store
 from benchmarks.application.workloads import MIX, WORKLOADS, Call, Statement, flights
-from crescando.warming import warm_kernels
+from benchmarks.kernels import wait_for_kernels
 
 Times = dict[str, list[float]]
 
@@ -143,12 +143,6 @@ def compare_load(path: Path, rows: int | None, trials: int) -> None:
 def resident(field: str) -> int:
     """Return a memory figure of this process in bytes (Linux only)."""
     return int(re.search(rf"{field}:\s*(\d+)", Path("/proc/self/status").read_text())[1]) * 1024
-
-
-def wait_for_kernels() -> None:
-    """Keep the loading of kernels out of the measurements."""
-    if warming := warm_kernels():
-        warming.join()
 
 
 def load_memory(path: Path, sample: Path) -> tuple[int, int, int]:

@@ -101,6 +101,8 @@ PLANTED_IMPORTS = [
     ("scopes", "numexpr"),
     ("scopes", "numba"),
     ("scopes", "sqlglot"),
+    ("scopes", "duckdb"),
+    ("scopes", "prompt_toolkit"),
     ("scopes", "pandas"),
     ("scopes", "polars"),
     ("scopes", "pyarrow"),
