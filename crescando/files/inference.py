@@ -7,10 +7,12 @@ The final rules therefore depend on the whole file and not on a sample.
 from __future__ import annotations
 
 import re
+import shlex
 from collections import Counter
 from collections.abc import Iterable
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 
 from crescando.errors import FileError
@@ -28,7 +30,14 @@ _FAMILIES = (
     | {"bool": "Boolean", "bytes": "hexadecimal string"}
     | dict.fromkeys(("other", "short year", "decorated"), "")
 )
+_DOTTED, _LISTED = ("1.5", "1.234"), ("1,5", "1,234", "1,234,567")
+_NUMERAL = r".*(?:[.,]0\d|,.*\.|\..*,).*"
+"""A number that is unlikely to be a list or a version: 1.05, 1,000 or 1,234.5."""
 _CHANGES = {"spaces": "spaces around strings", "apostrophes": "apostrophes that escape formulas"}
+
+
+def _as_string(name: str) -> str:
+    return f"--type {shlex.quote(f'{name}=string')}"
 
 
 class _Profile:
@@ -40,6 +49,8 @@ class _Profile:
         self.markers: dict[tuple[str, bool], int] = {}
         self.families: Counter[str] = Counter()
         self.whole = self.scale = 0
+        self.fractions: set[int] = set()
+        """The lengths of the fractions, for as long as the values may be versions."""
 
     def observe(self, fields: Fields) -> None:
         for key in fields.markers.keys() - self.markers.keys():
@@ -71,6 +82,8 @@ class _Profile:
         self.whole, self.scale = max(self.whole, whole), max(self.scale, scale)
         if not form.is_whole and "exponent" not in self.facts:
             self._add("exponent", fields, indices[~matches(strings, r"[-\d.]*")])
+        if not self.declared and "numeral" not in self.facts:
+            self._observe_separators(fields, name, indices, scale)
         if "inexact" not in self.facts and (whole + scale > 15 or "exponent" in self.facts):
             self._add("inexact", fields, indices[numbers.inexact(strings)])
         if form.is_whole and whole > 18 and "huge" not in self.facts:
@@ -79,6 +92,24 @@ class _Profile:
             except pa.ArrowInvalid:
                 first = first_failure(lambda some: some.cast(pa.int64()), strings)
                 self._add("huge", fields, indices[first : first + 1])
+
+    def _observe_separators(self, fields: Fields, name: str, indices: Indices, scale: int) -> None:
+        """Collect evidence on whether the separators join integers, as in a list or a version."""
+        if name in _DOTTED and scale == 1:
+            self.fractions.add(1)
+        elif name in _DOTTED or name in _LISTED:
+            # In most numeric columns, the first few values settle it.
+            for some in (indices[:100], indices):
+                strings = fields.trimmed.take(some)
+                self._add("numeral", fields, some[matches(strings, _NUMERAL)])
+                if "numeral" in self.facts:
+                    return
+            if name in _DOTTED:
+                lengths = numbers.fraction_lengths(strings)
+                self.fractions.update(np.unique(lengths).tolist())
+                is_padded = matches(strings, ".*0")
+                for length in np.unique(lengths[is_padded]).tolist():
+                    self._add(f"padded to {length}", fields, indices[is_padded & (lengths == length)])
 
     def _add(self, fact: str, fields: Fields, indices: Indices) -> None:
         if len(indices) and fact not in self.facts:
@@ -276,6 +307,13 @@ class StringInput:
             if numbers.AMBIGUOUS[name] != mark:
                 self._note(profile, f"{shown(facts[name][1])} has a thousands separator (see --decimal)")
         if kind:
+            if kind.is_integer and not marks and not self._options.decimal and self._layout:
+                for name in ambiguous:
+                    if numbers.AMBIGUOUS[name] == mark:
+                        other = "," if mark == "." else "."
+                        problem = f"was read with the decimal separator {mark!r}, although the column is "
+                        fix = f"if it separates thousands, specify --decimal {other!r}"
+                        self._warn(profile.about(name, f"{problem}{kind.value}; {fix}"))
             if kind.is_float and "inexact" in facts:
                 self._warn(profile.about("inexact", f"was rounded to {kind.value}"))
             return Rule(kind, mark)
@@ -284,11 +322,28 @@ class StringInput:
             self._warn(profile.about(profile.having(numbers.FORMS)[0], problem))
         if "huge" in facts and is_whole:
             return self._widen(profile, "huge", "does not fit int64")
+        if self._layout and not self._options.decimal and not profile.having(("numeral", "exponent")):
+            self._check_separators(profile, mark)
         if is_whole or "inexact" not in facts:
             return Rule(DataType.INT64 if is_whole else DataType.FLOAT64, mark)
         if "exponent" not in facts and profile.whole + profile.scale <= DIGITS_MAX:
             return Rule(DataType.decimal(DIGITS_MAX, profile.scale), mark)
         return self._widen(profile, "inexact", "does not fit float64 exactly")
+
+    def _check_separators(self, profile: _Profile, mark: str) -> None:
+        """Warn about numbers that may be lists or versions."""
+        fix = f"specify {_as_string(profile.name)} to keep strings, or --decimal {mark!r} to confirm numbers"
+        listed = profile.having(_LISTED)
+        # Decimal commas are the convention in files with semicolons.
+        if listed and not profile.having(_DOTTED) and (mark, self._delimiter) != (",", ";"):
+            role = "decimal" if mark == "," else "thousands"
+            problem = f"was read as a number with a {role} comma, but may be a list"
+            self._warn(profile.about(listed[0], f"{problem}; {fix}"))
+        # A program that writes numbers pads all fractions to one length, or none.
+        padded = profile.having(f"padded to {length}" for length in sorted(profile.fractions)[1:])
+        if padded and mark == ".":
+            problem = "was read as a number, but its trailing zero may be significant, as in a version"
+            self._warn(profile.about(padded[0], f"{problem}; {fix}"))
 
     def _guess(self, profile: _Profile, forms: list[str], file_marks: set[str]) -> str:
         """Choose the decimal separator of a column that has only values such as 1.234 or 1,234."""
@@ -297,10 +352,7 @@ class StringInput:
         if file_marks == {usual} or (len(used) == 1 and file_marks == used):
             return min(file_marks)
         if not file_marks and used == {usual} == {"."}:
-            if self._delimiter != ",":
-                self._note(
-                    profile, f"{shown(profile.facts[forms[0]][1])} has a decimal point (see --decimal)"
-                )
+            self._note(profile, f"{shown(profile.facts[forms[0]][1])} has a decimal point (see --decimal)")
             return "."
         raise profile.about(
             forms[0], "can have a decimal or a thousands separator; specify --decimal '.' or --decimal ','"

@@ -94,6 +94,12 @@ def digits(strings: Any) -> tuple[int, int]:
     return int(whole.max()), int((lengths - whole - 1).max(initial=0))
 
 
+def fraction_lengths(strings: Any) -> Indices:
+    """Return the number of characters after the point of each number. All must have one."""
+    lengths, points = as_numpy(pc.binary_length(strings)), as_numpy(pc.find_substring(strings, "."))
+    return np.asarray(lengths - points - 1)
+
+
 def convert(strings: Any, kind: DataType) -> Any:
     """Convert plain numbers. Raises ValueError if one does not fit; only floats are rounded."""
     if kind.is_float:

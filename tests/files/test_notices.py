@@ -1,0 +1,59 @@
+"""Each guess is reported with its column and the option that settles it."""
+
+import pytest
+
+from tests.files.test_forms import column
+
+
+def values(files):
+    return [row[1] for row in files.rows()]
+
+
+@pytest.mark.parametrize(
+    ("fields", "numbers", "mark", "hint"),
+    [
+        (['"1,2"', '"3,10"', '"3,1"', "5"], [1.2, 3.1, 3.1, 5.0], ",", "list"),
+        (['"101,102"', '"103,104,105"', "7"], [101102, 103104105, 7], ".", "list"),
+        (["1.10", "1.1", "2.0"], [1.1, 1.1, 2.0], ".", "version"),
+        (["1.9"] * 40 + ["1.10"], [1.9] * 40 + [1.1], ".", "version"),
+    ],
+)
+@pytest.mark.parametrize("delimiter", ",\t")
+def test_possible_lists_and_versions(files, small_blocks, fields, numbers, mark, hint, delimiter):
+    content = column(*(x if delimiter == "," else x.strip('"') for x in fields), delimiter=delimiter)
+    (warning,) = files.load(content).warnings
+    assert all(part in warning for part in ("column 'v'", hint, "--type v=string", f"--decimal {mark!r}"))
+    assert values(files) == numbers
+    files.store.drop_table("t")
+    assert not files.load(content, decimal=mark).warnings
+    files.store.drop_table("t")
+    assert not files.load(content, types={"v": "string"}).warnings
+    assert values(files) == [field.strip('"') for field in fields]
+
+
+@pytest.mark.parametrize(
+    "content",
+    [
+        column("1,5", "2,25", delimiter=";"),
+        column("1,5", "2,05"),
+        column("1,000,000", "1,234"),
+        column("1,234", "2.5"),
+        column("1.10", "2.25", "3"),
+        column("1.0", "2.25"),
+        column("1.10", *["1.1"] * 40, "1.05"),
+        '{"v":1.10}\n{"v":1.1}\n',
+    ],
+)
+def test_evident_numbers_have_no_warning(files, small_blocks, content):
+    assert not files.load(content).warnings
+
+
+@pytest.mark.parametrize("delimiter", ",\t")
+def test_possible_thousands_in_an_integer_column(files, delimiter):
+    files.store.sql("CREATE TABLE t (id INT PRIMARY KEY, v INT)")
+    content = column("1.000", "25.000", "12", delimiter=delimiter)
+    (warning,) = files.load(content).warnings
+    assert "column 'v'" in warning
+    assert "--decimal ','" in warning
+    assert not files.load(content, decimal=",", on_conflict="replace").warnings
+    assert values(files) == [1000, 25000, 12]
