@@ -206,7 +206,11 @@ class StringInput:
                 if key[0] and rule.nulls[key]:
                     nulls.setdefault(key[0], {})[each.name] = None
         for marker, where in nulls.items():
-            self._decided.notes["null", marker] = f"{marker} is NULL in: {', '.join(where)}"
+            strings = [name for name in where if rules[name].type is DataType.STRING]
+            fix = "see --null"
+            if strings and marker != NULL and self._options.null is None:
+                fix = f"{_as_string(strings[0])} keeps it in that column; see also --null"
+            self._decided.notes["null", marker] = f"{marker} is NULL in: {', '.join(where)} ({fix})"
         schema = self._columns.schema({name: rule.type for name, rule in rules.items()}, self._is_empty)
         earlier, self._rules = self._rules, rules
         return schema, all(rules[name].extends(rule) for name, rule in earlier.items())

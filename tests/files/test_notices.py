@@ -57,3 +57,12 @@ def test_possible_thousands_in_an_integer_column(files, delimiter):
     assert "--decimal ','" in warning
     assert not files.load(content, decimal=",", on_conflict="replace").warnings
     assert values(files) == [1000, 25000, 12]
+
+
+def test_null_note_names_the_option_that_keeps_the_marker(files):
+    files.store.sql("CREATE TABLE t (id INT PRIMARY KEY, region TEXT, n INT)")
+    content = "id,region,n\n1,NA,NA\n2,EMEA,3\n"
+    assert "NA is NULL in: region, n (--type region=string keeps" in str(files.load(content))
+    assert files.rows()[0] == (1, None, None)
+    files.load(content, types={"region": "string"}, on_conflict="replace")
+    assert files.rows()[0] == (1, "NA", None)
