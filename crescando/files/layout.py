@@ -115,6 +115,17 @@ def detect(data: bytes, default: str, known: Collection[str], options: Options, 
             f"skipped {counted(line - 1, 'line')} above the header, from {shown(sample[0].filled[0])}; "
             "if that is wrong, specify --skip"
         )
+    elif (
+        options.skip is None
+        and options.header is None
+        and _is_comment(first)
+        and body
+        and not (_is_known(first, known) or _is_data(body[0], body[1:]))
+    ):
+        findings.warnings["title"] = (
+            f"line {line}: {shown(delimiter.join(first.fields))} was read as the header; "
+            "if it is a comment, specify --skip"
+        )
     findings.notes["delimiter"] = f"delimiter: {delimiter!r}"
     quotes_all = bool(body) and all(all(each.quoted) for each in (first, *body))
     if options.header is False:
@@ -183,8 +194,10 @@ def _delimiter(samples: dict[str, list[Record]], default: str) -> str:
 
 def _first_record(sample: list[Record], known: Collection[str]) -> int:
     """Return the index of the header. Records above it are skipped only on evidence."""
-    if (width := _width(sample)) == 1 or _is_known(sample[0], known):
+    if _is_known(sample[0], known):
         return 0
+    if (width := _width(sample)) == 1:
+        return _below_comments(sample, known)
     if width > 2 and all(each.fits(width - 1) for each in sample if len(each.fields) == width):
         width -= 1  # The header may lack the delimiter that ends every row.
     chosen = 0
@@ -211,6 +224,21 @@ def _first_record(sample: list[Record], known: Collection[str]) -> int:
         elif is_fuller and is_titled and len(record.filled) > 1:
             chosen = index
     return chosen
+
+
+def _is_comment(record: Record) -> bool:
+    return record.fields[0].startswith("#") and not record.quoted[0]
+
+
+def _below_comments(sample: list[Record], known: Collection[str]) -> int:
+    """Return the index of the header of a single column, where field counts give no evidence."""
+    index = next((n for n, record in enumerate(sample) if not _is_comment(record)), 0)
+    record, body = sample[index], sample[index + 1 :]
+    if not index or _is_data(record, body):
+        return 0
+    # "#tag" can be a name or a value.
+    is_prose = re.match(r"#+\s", sample[0].fields[0])
+    return index if is_prose or _is_known(record, known) or _names_values(record, body) else 0
 
 
 def _is_known(record: Record, known: Collection[str]) -> bool:

@@ -66,3 +66,27 @@ def test_null_note_names_the_option_that_keeps_the_marker(files):
     assert files.rows()[0] == (1, None, None)
     files.load(content, types={"region": "string"}, on_conflict="replace")
     assert files.rows()[0] == (1, "NA", None)
+
+
+@pytest.mark.parametrize(
+    ("content", "names", "rows", "warning"),
+    [
+        ("# exported\nname\nAnn\nBob\n", "name", [("Ann",), ("Bob",)], "skipped 1 line"),
+        ("#a\n#b\nn\n1\n2\n", "n", [(1,), (2,)], "skipped 2 lines"),
+        ("#tag\nx\ny\n", "#tag", [("x",), ("y",)], "read as the header"),
+        ("# a,b\nx,y\nz,w\n", "#_a b", [("x", "y"), ("z", "w")], "read as the header"),
+        ("# of items\n1\n2\n", "#_of_items", [(1,), (2,)], None),
+        ('"# a"\nx\ny\n', None, [("x",), ("y",)], None),
+        ("color\n#fff\nred\n", "color", [("#fff",), ("red",)], None),
+    ],
+)
+def test_comment_or_header(files, content, names, rows, warning):
+    report = files.load(content)
+    assert report.schema.column_names == (tuple(names.split()) if names else ("# a",))
+    assert files.rows() == rows
+    assert [warning in each and "--skip" in each for each in report.warnings] == [True] * bool(warning)
+
+
+def test_skip_zero_keeps_a_header_that_looks_like_a_title(files):
+    files.load("name,,\nAnn,Paris,FR\nBob,Rome,IT\n", skip=0)
+    assert files.rows() == [("Ann", "Paris", "FR"), ("Bob", "Rome", "IT")]
