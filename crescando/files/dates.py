@@ -21,6 +21,14 @@ A numeric date that ends with the year also has a form for its order: ``dmy`` or
 valid, and otherwise ``either``, or ``dotted`` for the conventionally day-first 03.04.2024.
 """
 
+NANOSECONDS = (
+    r"(?:\d{4}[-/.]\d\d?[-/.]\d\d?|[\w ,./-]{4,30}\d{4})(?:T|,? +)\d\d?:\d\d:\d\d[.,]\d{6}0*[1-9]\d*"
+    r"(?: ?[AP]M)? ?(?:Z|UTC|GMT|[-+][\d:]{2,5})?"
+)
+"""A timestamp that would lose digits in microseconds."""
+
+TOO_PRECISE = "is more precise than a timestamp, which stores microseconds (6 fractional digits)"
+
 _DAY = r"[1-8]\d{3}-\d\d-\d\d"
 _CLOCK = r"[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?"
 _ISO = {

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
+from decimal import Decimal
 from functools import partial
 from typing import Any
 
@@ -74,10 +75,13 @@ class Fields:
         if not date_format and (declared is None or declared.is_number):
             rest = self._match({name: form.pattern for name, form in numbers.FORMS.items()}, rest)
         if len(rest) and (declared in (None, DataType.DATE) or (declared and declared.is_timestamp)):
-            self._micros = np.zeros((2, len(self.trimmed)), np.int64)
-            found, self._micros[:, rest] = dates.recognize(self.trimmed.take(rest), date_format)
-            self.forms |= {name: rest[indices] for name, indices in found.items()}
-            rest = np.delete(rest, np.concatenate([rest[:0], *found.values()]))
+            others = self._match_dates(rest, date_format)
+            if len(others) and not date_format:
+                others = self._match({"nanoseconds": dates.NANOSECONDS}, others)
+                if "nanoseconds" in self.forms:
+                    # These values may have made recognition stop early.
+                    others = self._match_dates(np.setdiff1d(rest, self.forms["nanoseconds"]), None)
+            rest = others
         if declared is DataType.BOOL:
             rest = self._match({"bool": f"{_TRUE}|{_FALSE}"}, rest)
         elif declared is DataType.BYTES:
@@ -86,6 +90,12 @@ class Fields:
             rest = self._match(_OTHER_FORMS, rest)
         if len(rest):
             self.forms["other"] = rest
+
+    def _match_dates(self, rest: Indices, date_format: str | None) -> Indices:
+        self._micros = np.zeros((2, len(self.trimmed)), np.int64)
+        found, self._micros[:, rest] = dates.recognize(self.trimmed.take(rest), date_format)
+        self.forms |= {name: rest[indices] for name, indices in found.items()}
+        return np.delete(rest, np.concatenate([rest[:0], *found.values()]))
 
     def _match(self, patterns: dict[str, str], rest: Indices) -> Indices:
         strings = self.trimmed if len(rest) == len(self.trimmed) else self.trimmed.take(rest)
@@ -118,14 +128,14 @@ class Fields:
         is_date = kind is DataType.DATE or kind.is_timestamp
         fix = "specify --date-format" if is_date else "specify --null if it stands for NULL"
         self._reject("other", f"is not a valid {kind.value}; correct it, or {fix}")
+        self._reject("nanoseconds", f"{dates.TOO_PRECISE}; round it, or use a string column")
         if kind.is_number:
             for name in self.forms:
                 if numbers.FORMS[name].mark not in ("", rule.mark):
                     self._reject(name, f"does not use the decimal separator {rule.mark!r}; check --decimal")
             if set(self.forms) != {"1"}:
                 strings = numbers.plain(strings, rule.mark)
-            problem = f"does not fit {kind.value}; correct it, or use a wider column type"
-            values = self._apply(partial(numbers.convert, kind=kind), strings, self.present, problem)
+            values = self._numbers(strings, rule)
         elif is_date:
             values = self._moments(rule, timezone)
         elif kind is DataType.BOOL:
@@ -137,6 +147,21 @@ class Fields:
             places[self.present] = np.arange(len(values))
             values = values.take(pa.array(places, mask=places < 0))
         return pc.take(values, self.cells.codes, boundscheck=False)
+
+    def _numbers(self, strings: Any, rule: Rule) -> Any:
+        convert = partial(numbers.convert, kind=rule.type)
+        try:
+            return convert(strings)
+        except ValueError:
+            first = first_failure(convert, strings)
+        index, number = self.present[first], Decimal(strings[first].as_py())
+        problem = f"does not fit {rule.type.value}; correct it, or use a wider column type"
+        if rule.type.is_integer and number.is_finite() and number != number.to_integral_value():
+            problem = f"has a fraction and does not fit {rule.type.value}; use a float or decimal column"
+            if any(index in self.forms.get(name, ()) for name in numbers.AMBIGUOUS):
+                other = "," if rule.mark == "." else "."
+                problem += f", or specify --decimal {other!r} if {rule.mark!r} separates thousands"
+        raise self._error(index, problem)
 
     def _moments(self, rule: Rule, timezone: str | None) -> Any:
         opposite = "dmy" if rule.order == "mdy" else "mdy"

@@ -28,7 +28,7 @@ _FAMILIES = (
     dict.fromkeys(numbers.FORMS, "number")
     | dict.fromkeys(dates.KINDS, "date")
     | {"bool": "Boolean", "bytes": "hexadecimal string"}
-    | dict.fromkeys(("other", "short year", "decorated"), "")
+    | dict.fromkeys(("other", "short year", "decorated", "nanoseconds"), "")
 )
 _DOTTED, _LISTED = ("1.5", "1.234"), ("1,5", "1,234", "1,234,567")
 _NUMERAL = r".*(?:[.,]0\d|,.*\.|\..*,).*"
@@ -252,6 +252,9 @@ class StringInput:
         if profile.date_format:
             return "date"
         family = max(profile.families, key=lambda name: (profile.families[name], name), default="")
+        if family in ("", "date") and "nanoseconds" in profile.facts and "other" not in profile.facts:
+            self._widen(profile, "nanoseconds", dates.TOO_PRECISE, "round the values to get timestamps")
+            return ""
         if not family:
             if "other" not in profile.facts and "short year" in profile.facts:
                 self._widen(profile, "short year", "has a two-digit year", "--date-format reads it as a date")

@@ -90,3 +90,27 @@ def test_comment_or_header(files, content, names, rows, warning):
 def test_skip_zero_keeps_a_header_that_looks_like_a_title(files):
     files.load("name,,\nAnn,Paris,FR\nBob,Rome,IT\n", skip=0)
     assert files.rows() == [("Ann", "Paris", "FR"), ("Bob", "Rome", "IT")]
+
+
+@pytest.mark.parametrize(("value", "hint"), [("2.500", "--decimal ','"), ("2.5", "float or decimal")])
+def test_fraction_in_an_integer_column(files, value, hint):
+    error = files.error(column(1, value), types={"v": "int32"})
+    assert (error.line, error.column) == (3, "v")
+    assert "has a fraction" in error.problem
+    assert hint in error.problem
+
+
+@pytest.mark.parametrize(
+    "fields",
+    [
+        ["2024-01-01 10:00:00.123456789"],
+        ["2024-01-01 10:00Z", "2024-01-02 10:00Z", "2024-01-01T10:00:00.1234567Z"],
+        [f"2024-01-01 10:00:00.{n:09}" for n in range(801, 1002)],
+    ],
+)
+def test_nanoseconds_are_named(files, fields):
+    assert "microseconds" in files.error(column(*fields), types={"v": "timestamp_ntz"}).problem
+    (warning,) = files.load(column(*fields)).warnings
+    assert "column 'v'" in warning
+    assert "microseconds" in warning
+    assert values(files) == fields
