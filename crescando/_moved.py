@@ -99,6 +99,8 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.index": ("engine.scan.match.index",),
     "engine.join": ("engine.scan.match.join",),
     "engine.keys": ("engine.columns.sort_keys",),
+    "engine.kv.operators": ("engine.scalar.operators",),
+    "engine.kv.scalar": ("engine.scalar.terms",),
     "engine.loads": ("engine.statement.load_steps",),
     "engine.match": ("engine.scan.match.matcher",),
     "engine.membership": ("engine.expressions.in_list",),

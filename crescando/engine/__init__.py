@@ -28,6 +28,7 @@ from crescando.engine.base import (
     Rows,
     Strips,
 )
+from crescando.engine.changes import Captured, ChangeCapture, Events
 from crescando.engine.expressions.aggregate import States
 from crescando.engine.parallel import Workers
 from crescando.engine.plugin import capabilities
@@ -47,11 +48,14 @@ __all__ = [
     "BasicEngine",
     "BulkLoad",
     "Cancelled",
+    "Captured",
+    "ChangeCapture",
     "Column",
     "ColumnRef",
     "Count",
     "Engine",
     "Entry",
+    "Events",
     "Explained",
     "Failed",
     "Image",

@@ -120,7 +120,8 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     scope: Scope
     kind: str
     """``read`` (row error), ``schema`` (schema changed; prepare again), ``load`` (wrong load state),
-    ``repeat`` (job epoch already committed) or ``invalid`` (malformed request)."""
+    ``repeat`` (job epoch already committed), ``conflict`` (transaction aborted), ``unsupported`` (missing
+    capability) or ``invalid`` (malformed request)."""
     key: tuple[Scalar, ...]
     """The smallest key with an error, for ``read``."""
     text: str
@@ -230,6 +231,8 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
         still exist, in the load's order, any hidden key, and each row's position in the load.
     records : LoadRecords or None
         If set, the chunk contains nothing else and precedes all rows.
+    history : bytes
+        If set, the chunk holds the table's change log for the storage role, and never reaches an engine.
     """
 
     table: int
@@ -238,11 +241,12 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
     columns: tuple[Column, ...]
     load: str = ""
     records: LoadRecords | None = None
+    history: bytes = b""
 
     @property
     def n_bytes(self) -> int:
         """Approximate memory use in bytes."""
-        return self.position.nbytes + sum(map(column_bytes, self.columns))
+        return self.position.nbytes + sum(map(column_bytes, self.columns)) + len(self.history)
 
 
 class Image(Protocol):

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from functools import partial
 from itertools import groupby
 from typing import Any, cast
@@ -22,6 +22,7 @@ from crescando.engine.base import (
     Pins,
     Results,
 )
+from crescando.engine.changes import ChangeCapture
 from crescando.engine.parallel import Workers
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry
@@ -30,7 +31,12 @@ from crescando.errors import PluginError, StatementError
 from crescando.registry import Plugin
 from crescando.types import ProcessId, Scope
 
-_CAPABILITIES: dict[str, type] = {"migration": Migration, "pins": Pins, "bulk load": BulkLoad}
+_CAPABILITIES: dict[str, type] = {
+    "migration": Migration,
+    "pins": Pins,
+    "bulk load": BulkLoad,
+    "change capture": ChangeCapture,
+}
 
 _RETURN_HANDLES = frozenset({"image", "pin", "read"})
 """Methods whose results run more of the plug-in's code."""
@@ -42,7 +48,7 @@ def missing_methods(engine: object, contract: type) -> list[str]:
 
 
 def capabilities(engine: object) -> frozenset[str]:
-    """Return which of ``migration``, ``pins`` and ``bulk load`` an engine implements."""
+    """Return which of ``migration``, ``pins``, ``bulk load`` and ``change capture`` an engine implements."""
     if isinstance(engine, _Adapter):
         engine = engine._inner
     return frozenset(name for name, each in _CAPABILITIES.items() if not missing_methods(engine, each))
@@ -143,6 +149,10 @@ class _Adapter(_Attributed):
     def pin(self, tables: Sequence[int]) -> Any:
         self.require("pins", "a pinned snapshot")
         return self._call("pin", tables)
+
+    def capture(self, tables: Collection[int]) -> None:
+        self.require("change capture", "a change feed")
+        self._call("capture", tables)
 
     def weigh(self, scope: Scope) -> Any:
         # Moves are planned before they are refused; equal weights also keep the balancer idle.

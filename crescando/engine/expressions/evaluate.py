@@ -35,6 +35,7 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import ROWS_MIN
 from crescando.engine.expressions.in_list import is_member
 from crescando.engine.expressions.power import power
+from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.expressions.values import (
     Errors,
     Value,
@@ -470,6 +471,7 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     "micros_between": _micros_between,
     "cast": _cast,
     "nullif": _nullif,
+    "row_hash": lambda _, values: hash_rows(values),
 }
 
 

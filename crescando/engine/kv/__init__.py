@@ -6,9 +6,16 @@ shares types, ring positions, aggregate states, digests and validation with the
 scan engine, but evaluates expressions independently.
 
 Entry point: `KvEngine`.
-Reading order: engine, table, rows, scalar, operators.
+Reading order: engine, table, rows, and then `engine.scalar`.
 """
 
+from typing import TYPE_CHECKING
+
 from crescando.engine.kv.engine import KvEngine
+
+if not TYPE_CHECKING:
+    from crescando._moved import old_names
+
+    __getattr__ = old_names(__name__)
 
 __all__ = ["KvEngine"]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import weakref
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from itertools import groupby
 from typing import Any
 
@@ -20,17 +20,18 @@ from crescando.engine.base import (
     Results,
     Rows,
 )
+from crescando.engine.changes import Captured
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.aggregate import accumulator_of
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.loads import KvLoads
-from crescando.engine.kv.operators import canonical
 from crescando.engine.kv.pieces import VALUE_BYTES, KvImage, take_in
 from crescando.engine.kv.pinned import KvPin
 from crescando.engine.kv.rows import ExternalHeap, Heap, RowStore
 from crescando.engine.kv.table import KvTable, ReadError
 from crescando.engine.plan import Plan, make_plan
+from crescando.engine.scalar.operators import canonical
 from crescando.engine.statement.arcs import check_held, checked_arcs
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.operations import Entry, last_position, singles
@@ -71,6 +72,8 @@ class KvEngine:
         self._counters = dict.fromkeys(_COUNTERS, 0)
         self._main: KvEngine | None = None
         self._loads = KvLoads(self._tables)
+        self._captured: frozenset[int] = frozenset()
+        self._changes: list[Captured] = []
         self._pins: tuple[weakref.ref[KvPin], ...] = ()
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
@@ -175,6 +178,15 @@ class KvEngine:
         self._heap.flush()
         executed = last_position(entries[-1])
         return [told.results(sender, executed) for sender, told in answers.items()]
+
+    def capture(self, tables: Collection[int]) -> None:
+        """Record the changes of these tables; see `ChangeCapture`."""
+        self._captured = frozenset(tables)
+
+    def take_changes(self) -> list[Captured]:
+        """Return the recorded changes; see `ChangeCapture`."""
+        changes, self._changes = self._changes, []
+        return changes
 
     def _execute_unit(
         self, unit: Sequence[Operation], answers: dict[ProcessId, _Answers], cancelled: Cancelled | None
@@ -284,6 +296,8 @@ class KvEngine:
         tally = table.write(plan, operation)
         self._counters["dirty_rows"] += tally.n_affected
         told.wrote(operation, tally.counts())
+        if tally.n_affected and operation.shape.table in self._captured:
+            self._changes.append(tally.captured(operation.position))
 
     def _plan(self, shape: Shape, schema: TableSchema) -> Plan | Exception:
         """Give the plan of a shape, or why it has none; kept by canonical encoding."""

@@ -13,14 +13,17 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+import numpy as np
+
+from crescando.engine.changes import CAPTURED_MAX, HAS_AFTER, HAS_BEFORE, Captured, Events
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
-from crescando.engine.kv.operators import canonical, in_calendar, is_nan, number, to_number
 from crescando.engine.kv.rows import Heap, Key, Row
-from crescando.engine.kv.scalar import Compiled, compile_term, smallest_cause
 from crescando.engine.plan import Plan
 from crescando.engine.returning import RETURNED_MAX
-from crescando.engine.statement.functions import TEMPORAL, Cause
+from crescando.engine.scalar.operators import canonical, is_nan
+from crescando.engine.scalar.terms import Compiled, compile_term, fit, smallest_cause
+from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.partition import carries_positions, row_positions
 from crescando.engine.statement.ranges import key_constant, number_of
 from crescando.engine.statement.shape import Column, Kind, Operation, Parameter, Returned, Shape
@@ -54,6 +57,7 @@ class Tally:
         self._arcs = arcs
         self._schema = schema
         self._affected = [0] * len(arcs)
+        self._changes: list[tuple[int, Any, Any]] = []
         places = {column.id: place for place, column in enumerate(schema.columns)}
         self._outputs = [(places[each.column.column], each.is_before) for each in outputs]
         self._kinds = [each.column.type for each in outputs]
@@ -76,10 +80,27 @@ class Tally:
         """Count a row as written, with its images, or as rejected for a cause."""
         if cause is None:
             self._affected[arc] += 1
+            self._changes.append((arc, before, after))
             images = [(before if is_before else after, place) for place, is_before in self._outputs]
             self._returned[arc].append([None if image is None else image[place] for image, place in images])
         else:
             self._failures[arc].append((rank(key), cause, key))
+
+    def captured(self, position: int) -> Captured:
+        """Return the changes of a write that has affected rows."""
+        schema, events = self._schema, None
+        if len(self._changes) <= CAPTURED_MAX:
+            arcs, before, after = zip(*self._changes, strict=True)
+            pairs = list(zip(before, after, strict=True))
+            sides = [HAS_BEFORE * bool(old) + HAS_AFTER * bool(new) for old, new in pairs]
+            images = [
+                to_column(as_value([row[place] for row in rows], column.type))
+                for rows in ([old or new for old, new in pairs], [new or old for old, new in pairs])
+                for place, column in enumerate(schema.columns)
+            ]
+            anchors = np.array([self._arcs[arc].low for arc in arcs], np.uint64)
+            events = Events.of(np.full(len(sides), position), np.array(sides), anchors, images)
+        return Captured(schema.id, schema.version, position, events)
 
     def counts(self) -> tuple[Count, ...]:
         """Give the counts of every arc."""
@@ -430,19 +451,6 @@ def lies_in(position: int, scope: Scope) -> bool:
 def rank(key: Key) -> tuple[Any, ...]:
     """Give what keys are ordered by: NULL below everything, NaN above."""
     return tuple((0,) if v is None else (2,) if is_nan(v) else (1, v) for v in key)
-
-
-def fit(column: ColumnDef, value: Any, kind: DataType) -> Any:
-    """Convert a value of some type to a column's type, or say why the column cannot take it."""
-    if type(value) is Cause:
-        return value
-    if value is None:
-        return None if column.nullable else Cause.NULL_VALUE
-    if column.type.is_number:
-        return to_number(number(value, kind), column.type)
-    if column.type in TEMPORAL and not in_calendar(value, column.type):
-        return Cause.OUT_OF_RANGE
-    return value
 
 
 def identity(key: Key) -> Key:

@@ -25,6 +25,7 @@ from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.read.collector import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
+from crescando.engine.scan.write.capture import Recorder
 from crescando.engine.scan.write.inserts import KeySlots, arrive
 from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.replay import Replay, updated_columns
@@ -115,12 +116,12 @@ class Cycle:
         for slots, images in zip(self._first.slots, self._first.slot_images, strict=True):
             self._slot_images[slots] = images
 
-    def finish(self, answers: Answers, workers: Workers) -> None:
+    def finish(self, answers: Answers, workers: Workers, recorder: Recorder | None = None) -> None:
         """Replay the images, put them back, and hand out all answers."""
-        if self._is_plain_load():
+        if recorder is None and self._is_plain_load():
             self._append()
         elif self._origins.n_rows or self._incoming:
-            self._replay()
+            self._replay(recorder)
         for reader in self._readers.all():
             answers.read(reader, workers)
         for group in self._writes:
@@ -143,9 +144,9 @@ class Cycle:
             self._tally.affected(rows.group.order[rows.operation], rows.arc)
             self._table.take_in(rows.arc, rows.values, rows.position)
 
-    def _replay(self) -> None:
+    def _replay(self, recorder: Recorder | None) -> None:
         images = self._make_images()
-        writer = Writer(self._table, images, self._tally, self._evaluator)
+        writer = Writer(self._table, images, self._tally, self._evaluator, recorder)
         for rows in self._incoming.values():
             bad = rows.error.nonzero()[0]
             keys = [rows.values[key].take(bad) for key in self._table.key_ids]

@@ -8,7 +8,7 @@ invalid operation does not affect the others.
 from __future__ import annotations
 
 import weakref
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import inf
 from operator import attrgetter
 from typing import Any
@@ -16,6 +16,7 @@ from typing import Any
 import numpy as np
 
 from crescando.engine.base import Cancelled, Engine, Explained, Failed, Piece, Results
+from crescando.engine.changes import Captured
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.digest import digest_columns
 from crescando.engine.expressions.constants import Constants
@@ -32,6 +33,7 @@ from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.read import lone
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.scan.results import Answers
+from crescando.engine.scan.write.capture import Recorder
 from crescando.engine.scan.write.direct import Direct
 from crescando.engine.scan.write.writer import Tally
 from crescando.engine.statement.arcs import check_held, checked_arcs
@@ -92,6 +94,8 @@ class ScanEngine:
         self._images: tuple[weakref.ref[ScanImage], ...] = ()
         self._pins: tuple[weakref.ref[ScanPin], ...] = ()
         self._untidy: set[int] = set()
+        self._captured: frozenset[int] = frozenset()
+        self._changes: list[Captured] = []
         self._loads = Loads(self._tables)
         self._samples: dict[int, Sample] = {}
         """By table; none where rows, columns or texts go, since a sample may keep texts alive."""
@@ -194,6 +198,15 @@ class ScanEngine:
             results += self._execute_plain(plain, told, cancelled)
         return results
 
+    def capture(self, tables: Collection[int]) -> None:
+        """Record the changes of these tables; see `ChangeCapture`."""
+        self._captured = frozenset(tables)
+
+    def take_changes(self) -> list[Captured]:
+        """Return the recorded changes; see `ChangeCapture`."""
+        changes, self._changes = self._changes, []
+        return changes
+
     def is_brief(self, operations: Sequence[Entry]) -> bool:
         """Whether a few operations should take only milliseconds, even with the most common constants."""
         n_bytes, sizes = 0.0, dict[int, float]()
@@ -254,7 +267,9 @@ class ScanEngine:
         answers = Answers(senders)
         for step, outcome in told:
             answers.loaded(step.sender, outcome)
-        rest, n_operations, n_dirty = self._direct.execute(operations, self._tables, answers.add)
+        rest, n_operations, n_dirty = self._direct.execute(
+            operations, self._tables, answers.add, self._captured
+        )
         self._counters["dirty_rows"] += n_dirty
         if n_dirty:
             for sample in self._samples.values():
@@ -438,7 +453,10 @@ class ScanEngine:
             sample = self._sample(table)
             cycle = Cycle(table, groups, self._arcs, n_operations, self._evaluator, sample)
             cycle.scan(self._block_rows, self._workers, cancelled)
-            cycle.finish(answers, self._workers)
+            recorder = Recorder(table) if table.schema.id in self._captured else None
+            cycle.finish(answers, self._workers, recorder)
+        if recorder is not None:
+            self._changes += recorder.captured()
         sample.note_changed(cycle.n_dirty)
         if any(group.plan.shape.may_grow or group.plan.shape.kind is Kind.DELETE for group in groups):
             # Even a write that changes no row may have added strings.

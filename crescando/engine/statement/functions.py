@@ -316,6 +316,10 @@ def _micros_between(op: str, types: Types) -> DataType:
     return DataType.INT64
 
 
+def _row_hash(op: str, types: Types) -> DataType:
+    return DataType.INT64
+
+
 def _table() -> dict[str, Operator]:
     entries: list[Operator] = []
 
@@ -368,6 +372,7 @@ def _table() -> dict[str, Operator]:
     fixed("reverse", 1, string, string)
     fixed("split_part", 3, string, string, string, integer)
     add("coalesce greatest least", 1, ARGUMENTS_MAX, _coalesce)
+    add("row_hash", 1, ARGUMENTS_MAX, _row_hash)
     add("nullif", 2, 2, _nullif)
     add("case", 3, ARGUMENTS_MAX, _case)
     for field in EXTRACT_FIELDS:

@@ -15,7 +15,9 @@ import numpy as np
 import pytest
 
 from crescando.engine.base import Results
-from crescando.engine.kv import KvEngine, operators, scalar, table
+from crescando.engine.kv import KvEngine, table
+from crescando.engine.scalar import operators
+from crescando.engine.scalar import terms as scalar
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import (
     Aggregate,

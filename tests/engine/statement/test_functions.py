@@ -14,8 +14,8 @@ from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.power import power
 from crescando.engine.expressions.values import from_column, to_column
 from crescando.engine.kv import KvEngine
-from crescando.engine.kv.operators import rule_of
-from crescando.engine.kv.scalar import compile_term
+from crescando.engine.scalar.operators import rule_of
+from crescando.engine.scalar.terms import compile_term
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.statement.functions import (
     DATE_MAX,

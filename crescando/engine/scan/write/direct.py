@@ -6,7 +6,7 @@ error, the rest of the batch is left to the cycle, which alone reports failures.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -57,11 +57,14 @@ class Direct:
         operations: list[Plain],
         tables: Mapping[int, Table],
         report: Callable[[ProcessId, Rows | Written], None],
+        captured: Container[int] = (),
     ) -> tuple[list[Plain], int, int]:
         """Execute a prefix of a batch; return the rest, the prefix's length and the stored rows changed."""
         work = []
         for each in operations if len(operations) <= OPERATIONS_MAX else ():
             if not isinstance(each, Operation) or each.step >= 0:
+                return operations, 0, 0
+            if each.shape.table in captured and each.shape.kind is not Kind.READ:
                 return operations, 0, 0
             table = tables.get(each.shape.table)
             if table is None or not table.arcs or (statement := self._prepared(each.shape, table)) is None:

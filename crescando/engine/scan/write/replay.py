@@ -214,7 +214,8 @@ class Replay:
         is_steady = not any(self._is_moving[index] for index in window.groups)
         streaks, reads = None, static_reads
         writes = merge(static_writes, dynamic[0])
-        if not any(self._is_dynamic[index] for index in window.groups) and is_worth_coalescing(writes):
+        is_static = not any(self._is_dynamic[index] for index in window.groups)
+        if is_static and self._writer.recorder is None and is_worth_coalescing(writes):
             streaks = Streaks(
                 self._table, self._images, self._groups, self._incoming, self._writer, self._evaluator
             )

@@ -21,6 +21,7 @@ from crescando.engine.expressions.values import Errors, Value, first_cause, reco
 from crescando.engine.returning import ReturnedRows
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.row_errors import Failures
+from crescando.engine.scan.write.capture import Recorder
 from crescando.engine.scan.write.inserts import Incoming
 from crescando.engine.scan.write.write_set import Images
 from crescando.engine.statement.functions import Cause
@@ -135,9 +136,19 @@ class Writer:
     images : Images
     tally : Tally
     evaluator : Evaluator
+    recorder : Recorder, optional
+        Receives every change, if the table is captured.
     """
 
-    def __init__(self, table: Table, images: Images, tally: Tally, evaluator: Evaluator) -> None:
+    def __init__(
+        self,
+        table: Table,
+        images: Images,
+        tally: Tally,
+        evaluator: Evaluator,
+        recorder: Recorder | None = None,
+    ) -> None:
+        self.recorder = recorder
         self._table = table
         self._images = images
         self._tally = tally
@@ -175,6 +186,8 @@ class Writer:
 
     def _look(self, group: Group, images: I64, exists: Mask | bool) -> dict[int, Value]:
         """Give what a group's writes return of images as they are before the write."""
+        if self.recorder is not None:
+            self.recorder.before(self._images, images, exists)
         kept = self._tally.returned(group)
         return {} if kept is None else kept.look(self._images, images, exists, is_before=True)
 
@@ -188,6 +201,8 @@ class Writer:
         there_is_after: bool = True,
     ) -> None:
         """Keep what a group's writes return of images, which are as they are after the write."""
+        if self.recorder is not None:
+            self.recorder.after(self._images, images, there_is_after, group.members.position[operations])
         kept = self._tally.returned(group)
         if kept is not None:
             after = kept.look(self._images, images, there_is_after, is_before=False)

@@ -3,7 +3,7 @@
 Rules of the file: a rule takes plain Python values of the types that its
 term's arguments state and gives a value of the term's type (a FLOAT is always
 a Python float), or the `Cause` that it fails with. What NULL and ERROR do is
-the business of `scalar`.
+the business of `terms`.
 """
 
 from __future__ import annotations
@@ -22,6 +22,7 @@ import numpy as np
 
 from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions.power import power
+from crescando.engine.expressions.row_hash import hash_row
 from crescando.engine.expressions.strings import format_value, parse_text
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TEXT_MAX, Cause
 from crescando.engine.statement.shape import Apply
@@ -133,7 +134,7 @@ def in_calendar(value: int, kind: DataType) -> bool:
 def rule_of(term: Apply) -> Rule:
     """Give the rule of an operator, applied to values that are neither NULL nor ERROR.
 
-    Of ``is_null``, ``coalesce`` and the like (`scalar.SEES_NULL`), to values that may be NULL.
+    Of ``is_null``, ``coalesce`` and the like (`terms.SEES_NULL`), to values that may be NULL.
     """
     op, kinds = term.op, [argument.type for argument in term.args]
     if op in _BY_ORDER:
@@ -171,7 +172,7 @@ def rule_of(term: Apply) -> Rule:
         return _coalesce(kinds, term.type)
     if op == "nullif":
         return _nullif(kinds)
-    return _PLAIN[op]
+    return hash_row if op == "row_hash" else _PLAIN[op]
 
 
 def _comparison(op: str, kinds: list[DataType]) -> Rule:

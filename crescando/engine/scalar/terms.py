@@ -13,16 +13,16 @@ from collections.abc import Callable, Mapping, Sequence
 from operator import itemgetter
 from typing import Any
 
-from crescando.engine.kv.operators import Rule, canonical, number, rule_of, widen
-from crescando.engine.statement.functions import Cause
+from crescando.engine.scalar.operators import Rule, canonical, in_calendar, number, rule_of, to_number, widen
+from crescando.engine.statement.functions import TEMPORAL, Cause
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
-from crescando.schema import DataType
+from crescando.schema import ColumnDef, DataType
 
 Compiled = Callable[[Sequence[Any]], Any]
 """Gives a term's value on one row, whose values lie in the schema's order."""
 
 SEES_NULL = frozenset(
-    {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least"}
+    {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least", "row_hash"}
 )
 """Operators whose result need not be NULL where an argument is."""
 
@@ -62,6 +62,19 @@ def smallest_cause(values: Sequence[Any]) -> Cause | None:
     """Give the smallest cause among some values, or None if none is an ERROR."""
     causes = [value for value in values if type(value) is Cause]
     return min(causes) if causes else None
+
+
+def fit(column: ColumnDef, value: Any, kind: DataType) -> Any:
+    """Convert a value of some type to a column's type, or say why the column cannot take it."""
+    if type(value) is Cause:
+        return value
+    if value is None:
+        return None if column.nullable else Cause.NULL_VALUE
+    if column.type.is_number:
+        return to_number(number(value, kind), column.type)
+    if column.type in TEMPORAL and not in_calendar(value, column.type):
+        return Cause.OUT_OF_RANGE
+    return value
 
 
 def _strict(term: Apply, arguments: list[Compiled]) -> Compiled:

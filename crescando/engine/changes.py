@@ -1,0 +1,124 @@
+"""Change capture: the rows that writes changed, as they were before and after."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+from typing import Any, Protocol
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.aggregate import column_bytes
+from crescando.engine.expressions.distinct import factorise, words
+from crescando.engine.expressions.values import from_column, to_column
+from crescando.engine.statement.shape import Column
+from crescando.schema import DataType, TableSchema
+
+CAPTURED_MAX = 1 << 18
+"""Rows of one table that one batch may capture. Beyond it, followers must read the table again."""
+
+HAS_AFTER, HAS_BEFORE = 1, 2
+
+_HEAD = 4
+
+
+@dataclass(frozen=True, slots=True)
+class Events:
+    """Row changes as columns: four integers, then the table's columns before and after the change.
+
+    The events of one row are in order. In a missing image, only the primary key is defined.
+    """
+
+    columns: tuple[Column, ...]
+
+    @staticmethod
+    def of(position: I64, sides: I64, anchor: Any, images: Sequence[Column]) -> Events:
+        """Return newly captured events."""
+        head = position, np.full(len(position), -1), sides, anchor.view(np.int64)
+        return Events((*(Column(DataType.INT64, each) for each in head), *images))
+
+    @staticmethod
+    def join(parts: Sequence[Events]) -> Events:
+        """Concatenate the events of one table."""
+        return Events(tuple(map(Column.join, zip(*[each.columns for each in parts], strict=True))))
+
+    def __len__(self) -> int:
+        return len(self.columns[0])
+
+    @property
+    def position(self) -> I64:
+        """The log position of each write."""
+        return self.columns[0].values
+
+    @property
+    def purged(self) -> I64:
+        """The position of the row's latest earlier event that was purged, or -1."""
+        return self.columns[1].values
+
+    @property
+    def anchor(self) -> Any:
+        """The start of the key range that held the row. An event moves with this ring position."""
+        return self.columns[3].values.view(np.uint64)
+
+    def has(self, side: int) -> Mask:
+        """Return where the row exists before (`HAS_BEFORE`) or after (`HAS_AFTER`) the change."""
+        found: Mask = (self.columns[2].values & side) != 0
+        return found
+
+    def image(self, side: int) -> tuple[Column, ...]:
+        """Return the table's columns before or after the change."""
+        middle = (_HEAD + len(self.columns)) // 2
+        return self.columns[_HEAD:middle] if side == HAS_BEFORE else self.columns[middle:]
+
+    @property
+    def n_bytes(self) -> int:
+        """Approximate memory use in bytes."""
+        return sum(map(column_bytes, self.columns))
+
+    def take(self, rows: I64) -> Events:
+        """Return a copy of some events."""
+        return Events(tuple(taken(column, rows) for column in self.columns))
+
+    def with_purged(self, purged: I64) -> Events:
+        """Return the events with another `purged` column."""
+        return Events((self.columns[0], Column(DataType.INT64, purged), *self.columns[2:]))
+
+    def row_numbers(self, schema: TableSchema) -> I64:
+        """Number the distinct primary keys."""
+        after = self.image(HAS_AFTER)
+        return key_numbers([after[schema.column_names.index(name)] for name in schema.primary_key])
+
+
+def taken(column: Column, rows: I64) -> Column:
+    """Return a copy of some rows, with only the strings that they use."""
+    if column.type.is_textual:
+        return to_column(from_column(column).take(rows))
+    return Column(column.type, column.values[rows], None if column.valid is None else column.valid[rows])
+
+
+def key_numbers(keys: Sequence[Column]) -> I64:
+    """Number the distinct rows of some columns."""
+    return factorise([word for column in keys for word in words(from_column(column))])[1]
+
+
+@dataclass(frozen=True, slots=True)
+class Captured:
+    """The changes of one table up to a log position; `events` is None if there were too many."""
+
+    table: int
+    version: int
+    position: int
+    events: Events | None
+
+
+class ChangeCapture(Protocol):
+    """The capability to report changed rows, for change feeds. Bulk loads are not reported."""
+
+    def capture(self, tables: Collection[int]) -> None:
+        """From now on, record the changes of exactly these tables."""
+        ...
+
+    def take_changes(self) -> list[Captured]:
+        """Return the changes recorded since the last call, in order."""
+        ...

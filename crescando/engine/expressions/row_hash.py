@@ -1,0 +1,74 @@
+"""The operator ``row_hash(seed, value, ...)``, whose sum over rows is the digest of a transaction's read.
+
+A sum is independent of row order and adds up across key ranges. Each read has a random seed, so no pair
+of rows collides systematically: strings enter through BLAKE2, and NULL takes a step of its own.
+"""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Sequence
+from hashlib import blake2b
+from typing import Any
+
+import numpy as np
+
+from crescando.engine.expressions.values import Value, distinct_codes, first_cause
+from crescando.engine.kernels.texts import mix
+from crescando.engine.statement.partition import canonical_words
+from crescando.schema import DataType
+
+WORD = (1 << 64) - 1
+
+_STEP, _NULL_STEP = 0x9E37_79B9_7F4A_7C15, 0xA409_3822_299F_31D0
+_FLOAT, _TWO_WORDS = struct.Struct("<d"), struct.Struct("<QQ")
+
+
+def _mixed(word: int) -> int:
+    word = ((word ^ (word >> 30)) * 0xBF58_476D_1CE4_E5B9) & WORD
+    word = ((word ^ (word >> 27)) * 0x94D0_49BB_1331_11EB) & WORD
+    return word ^ (word >> 31)
+
+
+def _string_digest(value: str | bytes) -> bytes:
+    return blake2b(value.encode() if isinstance(value, str) else value, digest_size=16).digest()
+
+
+def hash_row(*values: Any) -> int:
+    """Return the hash of one row of physical values, as an int64."""
+    state = 0
+    for value in values:
+        kind = type(value)
+        if value is None:
+            state = _mixed((state + _NULL_STEP) & WORD)
+            continue
+        if kind is float:
+            value = int.from_bytes(_FLOAT.pack(value + 0.0 if value == value else np.nan), "little")
+        elif kind is str or kind is bytes:
+            first, value = _TWO_WORDS.unpack(_string_digest(value))
+            state = _mixed(((state ^ first) + _STEP) & WORD)
+        state = _mixed(((state ^ value) + _STEP) & WORD)
+    return state - (state >> 63 << 64)
+
+
+def hash_rows(values: Sequence[Value]) -> Value:
+    """Return `hash_row` of every row."""
+    state, error = np.zeros(1, np.uint64), None
+    for value in values:
+        after = state
+        for words in _words(value):
+            after = mix((after ^ words) + np.uint64(_STEP))
+        if value.valid is not None:
+            after = np.where(value.valid, after, mix(state + np.uint64(_NULL_STEP)))
+        state, error = after, first_cause(error, value.error)
+    return Value(DataType.INT64, state.view(np.int64), None, error)
+
+
+def _words(value: Value) -> list[Any]:
+    if value.pool is None:
+        return [canonical_words(value.type, value.data)]
+    if not len(value.pool):
+        return [np.zeros(len(value.data), np.uint64)] * 2
+    used, index = distinct_codes(value.data, len(value.pool))
+    digests = np.frombuffer(b"".join(map(_string_digest, value.pool.take(used).to_list())), "<u8")
+    return [digests[0::2][index], digests[1::2][index]]
