@@ -214,7 +214,7 @@ class OperationError(CrescandoError):
 
 
 class DeadlineError(OperationError):
-    """A wait timed out. The operation may still take effect; ``applied`` is ``"unknown"``."""
+    """A wait timed out. The operation may still take effect, unless ``applied`` is ``"no"``."""
 
 
 class RefusedError(OperationError):
@@ -271,6 +271,18 @@ def refusal_error(reason: str) -> RefusedError:
     return (MemoryFullError if reason.startswith(MEMORY_FULL) else RefusedError)(reason)
 
 
+class ConflictError(OperationError):
+    """A transaction could not be serialized and was rolled back. Run it again from the start."""
+
+    applied: Applied = "no"
+
+
+class TransactionTooLargeError(OperationError):
+    """A transaction exceeds a size limit. The message names it, and nothing was written."""
+
+    applied: Applied = "no"
+
+
 class LostError(OperationError):
     """All replicas of a key range failed before confirming the operation. Its outcome is unknown."""
 
@@ -325,6 +337,8 @@ class ReturnedLostError(OperationError):
 
 class RowsRejectedError(OperationError):
     """An assignment or constraint failed on some rows. Those are unchanged; the rest were written.
+
+    In a serializable transaction, the whole statement has no effect and ``applied`` is ``"no"``.
 
     Parameters
     ----------

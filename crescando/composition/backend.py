@@ -50,6 +50,7 @@ from crescando.routing.control import (
     CreateTable,
     DropColumn,
     DropTable,
+    Follow,
     Leave,
     Pin,
     RenameColumn,
@@ -101,6 +102,7 @@ class LoopBackend:
         self.timeout_s = TIMEOUT_S_DEFAULT
         self.read_refusal = ""
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
+        self.on_change: dict[int, Callable[[], None]] = {}
         self._ended = ended
         self._loop = loop
         self._transport = transport
@@ -436,6 +438,12 @@ class LoopBackend:
         self._in_loop(start, done)
         return done
 
+    # Change feeds.
+
+    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        """Make the storage processes keep a table's changes; see `Backend.follow`."""
+        return self.order(Follow(table, lease, lease_s, keeps_all), lambda number: None)
+
     # Pinned snapshots.
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
@@ -623,6 +631,9 @@ class LoopBackend:
         # Whoever is woken by one finds all of them known, and need not wait again.
         if told:
             Pending.tell_all(told)
+        while core.changed:
+            if callback := self.on_change.get(core.changed.pop()):
+                callback()
 
     def _complete(self, completion: Completion) -> list[Pending]:
         """Take what is told of one operation, or of what else was asked; gives whom to tell of."""

@@ -37,6 +37,7 @@ from crescando.routing.control import (
     DropColumn,
     DropTable,
     ExpireLoad,
+    Follow,
     HaveLoad,
     Join,
     Leave,
@@ -49,6 +50,7 @@ from crescando.routing.control import (
     Suspect,
     Sync,
     Trust,
+    Votes,
     decode_control,
     encode_message,
 )
@@ -78,6 +80,7 @@ FREE = (
     PublishLoad,
     AbortLoad,
     Pin,
+    Follow,
     # No client may order these whatever its right: the order says who may.
     ExpireLoad,
     HaveLoad,
@@ -86,6 +89,7 @@ FREE = (
     Suspect,
     Sync,
     Trust,
+    Votes,
 )
 """What is ordered without the right; all other configuration messages take it."""
 

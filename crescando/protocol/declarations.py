@@ -21,6 +21,7 @@ from crescando.protocol.discovery import (
     RoutersChanged,
     Startup,
 )
+from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import AskStaged, Bring, Brought, Lack, StagedTold, Unknown
 from crescando.protocol.messages import (
     Answered,
@@ -80,7 +81,7 @@ def _each(roles: list[tuple[str, str]], *kinds: type) -> list[Declaration]:
 COMMON = (
     *ecast.MESSAGES,
     *_each([(CLIENT, STORAGE)], Answered, Attach, Explain, Forget, Inquire, ReadReplica, Taken),
-    *_each([(STORAGE, CLIENT)], BasicRefused, Inquired),
+    *_each([(STORAGE, CLIENT)], BasicRefused, Changed, Inquired),
     Declaration(Results, [(STORAGE, CLIENT)], sender=lambda m: m.process),
     Declaration(Explains, [(STORAGE, CLIENT)], sender=lambda m: m.explanation.process),
     Declaration(

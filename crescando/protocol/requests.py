@@ -296,7 +296,8 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     load: StagedChunk | LoadEnd | None = None
     """Of a step of an atomic load: what it is; the shape tells the table and nothing else."""
     order: bytes = b""
-    """Of such a step when it can be ordered: what its message says, instead of shape and parameters."""
+    """Of such a step when it can be ordered: what its message says, instead of shape and parameters.
+    Without `load`, the certificate of a commit whose steps are all in `then`, or else a feed's cut."""
     is_config: bool = False
     """Whether that is a configuration message."""
     schema: TableSchema | None = None

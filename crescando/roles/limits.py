@@ -168,6 +168,13 @@ class StorageLimits:
     basic_wait_s : float
         Time a basic read waits for the replica to reach the log position that its session has already
         seen.
+    vote_s : float
+        Time a commit waits for the votes of other storage processes before it is aborted. Must stay
+        well below ``router.max_lag_s``.
+    feed_bytes : int
+        Maximum size of the changes kept for change feeds. Feeds that need older ones resynchronize.
+    feed_purge_bytes : int
+        Size of a table's newest changes that are never purged.
     """
 
     cycle_operations: int = 16_384
@@ -197,3 +204,6 @@ class StorageLimits:
     memory_watermark: float = 0.8
     lease_s: float = 1.5
     basic_wait_s: float = 0.5
+    vote_s: float = 3.0
+    feed_bytes: int = 64 << 20
+    feed_purge_bytes: int = 4 << 20

@@ -14,12 +14,14 @@ from crescando.routing.control import (
     Denied,
     DropColumn,
     DropTable,
+    Follow,
     LoadMessage,
     Pin,
     RenameColumn,
     Suspect,
     Sync,
     Trust,
+    Votes,
 )
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import Loads
@@ -29,10 +31,21 @@ from crescando.types import ProcessId
 LEASE_S_MAX = 86_400.0
 """A pin lasts for a day at most, unless it is renewed."""
 
+FOLLOW_S_MAX = 14 * 86_400.0
+
 
 def check_control(
     sender: ProcessId,
-    body: Suspect | Trust | CatalogMessage | Pin | Sync | ReportHeadroom | Denied | LoadMessage,
+    body: Suspect
+    | Trust
+    | CatalogMessage
+    | Pin
+    | Sync
+    | Votes
+    | Follow
+    | ReportHeadroom
+    | Denied
+    | LoadMessage,
     membership: Membership,
     catalog: Catalog,
     loads: Loads,
@@ -50,6 +63,14 @@ def check_control(
         case Sync():
             if sender.role != "storage":
                 raise Refusal(f"{sender} cannot synchronize logs: it is not a storage process")
+        case Votes():
+            if sender.role != "storage":
+                raise Refusal(f"{sender} cannot vote on commits: it is not a storage process")
+        case Follow(table, lease, lease_s):
+            if sender.role != "client" or len(lease) > 16 or not 0 < lease_s <= FOLLOW_S_MAX:
+                raise Refusal(f"{sender} cannot follow a table: it is not a client, or its lease is invalid")
+            if catalog.by_id(table) is None:
+                raise catalog.missing(table)
         case ReportHeadroom():
             if sender.role != "storage":
                 raise Refusal(f"{sender} cannot report memory: it is not a storage process")

@@ -334,6 +334,10 @@ class Multicast(Protocol):
         """Confirm nothing above a position until the limit is raised; called only by durable processes."""
         ...
 
+    def lift_credit(self, lift: bool) -> None:
+        """Keep delivering while confirmations are withheld; called only while a commit awaits votes."""
+        ...
+
     def take_events(self) -> list[MulticastEvent]:
         """Return the deliveries and outcomes since the last call, in order."""
         ...

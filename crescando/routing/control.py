@@ -13,7 +13,7 @@ import msgspec
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.moves import Copy, Transformation
 from crescando.schema import ColumnDef, TableSchema
-from crescando.types import LoadId, ProcessId
+from crescando.types import KeyRange, LoadId, ProcessId
 
 
 class MessageId(NamedTuple):
@@ -249,6 +249,28 @@ class Sync(msgspec.Struct, frozen=True, array_like=True, tag="sync"):
     """Changes nothing; once it is stable, every storage process has confirmed all earlier messages."""
 
 
+class CommitVote(NamedTuple):
+    """The digest of a transaction's reads in each of the voter's key ranges; None aborts it."""
+
+    position: int
+    digests: tuple[tuple[KeyRange, int], ...] | None
+
+
+class Votes(msgspec.Struct, frozen=True, array_like=True, tag="votes"):
+    """A storage process's votes on commits. They leave the Config unchanged."""
+
+    votes: tuple[CommitVote, ...]
+
+
+class Follow(msgspec.Struct, frozen=True, array_like=True, tag="follow"):
+    """Makes every storage process keep a table's changes for `lease_s`, under the random name `lease`."""
+
+    table: int
+    lease: bytes
+    lease_s: float
+    keeps_all: bool
+
+
 class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
     """An administrator's message to the routing plug-in, sent by ``store.cluster.command``."""
 
@@ -286,6 +308,8 @@ ControlMessage = (
     | LoadMessage
     | Pin
     | Sync
+    | Votes
+    | Follow
     | Command
     | Denied
     | ReportHeadroom

@@ -36,6 +36,7 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
+    Follow,
     Join,
     Leave,
     Pin,
@@ -46,6 +47,7 @@ from crescando.routing.control import (
     Suspect,
     Sync,
     Trust,
+    Votes,
     decode_control,
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
@@ -414,7 +416,7 @@ class TableConfig:
                     if is_strict and self._tables[table].fault:
                         raise Refusal(self._tables[table].fault)
                 return self
-            case Sync() | Denied() | Ready() | DropChange():
+            case Sync() | Votes() | Follow() | Denied() | Ready() | DropChange():
                 return self
         if is_strict and isinstance(body, BeginLoad | CommitLoad | SealLoad | PublishLoad):
             (route,) = self._choices(sender, body.table, is_read=False)

@@ -43,6 +43,9 @@ class Backend(Protocol):
     timeout_s: float
     """How long unsent work waits for a lost connection."""
 
+    on_change: dict[int, Callable[[], None]]
+    """By table id, what to call in the store's thread when a storage process signals changes."""
+
     @property
     def in_flight(self) -> int:
         """How many data operations are submitted and have no outcome."""
@@ -149,6 +152,10 @@ class Backend(Protocol):
 
     def borders(self) -> tuple[int, ...]:
         """Give where the ring's arcs begin, as far as this client has heard; perhaps nothing."""
+        ...
+
+    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        """Order that a table's changes are kept for a while; done when it is stable."""
         ...
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:

@@ -22,16 +22,20 @@ from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.engine.write_results import Written
 from crescando.errors import (
     ClosedError,
+    ConflictError,
     CountUnknownError,
     CrescandoError,
     LostError,
     OperationError,
+    PluginError,
     ReadCancelledError,
     ReadLostError,
     RefusedError,
     refusal_error,
 )
 from crescando.process import Output, earliest
+from crescando.protocol.commits import CONFLICT
+from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import Brought, Lack, StagedTold
 from crescando.protocol.messages import Answered, Attach, BasicRefused, Inquired, Ping, Pong, Taken, is_long
 from crescando.protocol.requests import Request, SchemaChanged
@@ -55,6 +59,11 @@ from crescando.routing.ecast.messages import Stable as StableMessage
 from crescando.types import MessageKind, ProcessId, Verdict
 
 _POSITION = attrgetter("position")
+_ERRORS: dict[str, Callable[[str], Exception]] = {
+    "schema": SchemaChanged,
+    CONFLICT: ConflictError,
+    "unsupported": PluginError,
+}
 
 
 class Client:
@@ -90,6 +99,8 @@ class Client:
         self.limits = limits or ClientLimits()
         self.multicast = multicast
         self.resubmitted = 0
+        self.changed: list[int] = []
+        """The followed tables that have signalled changes; the driver takes them."""
         self._storages = dict.fromkeys(storages)
         self.reachable: dict[ProcessId, None] = {}
         self.supers: set[ProcessId] = set()
@@ -262,6 +273,8 @@ class Client:
             case Ping():
                 self._out.send.append((peer, Pong(message.sent_s)))
                 self._out.connect += self._reconnects.hear(peer, message, self._storages, self._contact)
+            case Changed():
+                self.changed.append(message.table)
             case Pong():
                 """Its coming is all it says."""
             case Brought() | Lack() | StagedTold():
@@ -436,7 +449,7 @@ class Client:
             return
         operation = self._find(failed.number, failed.position)
         if operation is not None and failed.kind != "read":
-            self._fail(operation, (SchemaChanged if failed.kind == "schema" else refusal_error)(failed.text))
+            self._fail(operation, _ERRORS.get(failed.kind, refusal_error)(failed.text))
         elif operation is not None and operation.cover(failed.scope, failed.position):
             operation.failures = *operation.failures, failed
             self._finish_if_done(operation)

@@ -20,6 +20,7 @@ import msgspec
 from crescando.engine.base import Explained, Failed, Results
 from crescando.engine.statement.shape import ColumnRef, Kind, Operation, Projection, Shape, decode_parameters
 from crescando.process import Output, earliest
+from crescando.protocol.feeds import Changed
 from crescando.protocol.loads import AskStaged, Bring, ChunkOrder, Lack, Unknown
 from crescando.protocol.messages import (
     RANGES_WEIGHED,
@@ -47,8 +48,10 @@ from crescando.roles.storage.bulk.migration import Copies
 from crescando.roles.storage.bulk.migration_worker import Areas, TableChange
 from crescando.roles.storage.bulk.pins import Pins
 from crescando.roles.storage.bulk.staging import Staging, work_of
+from crescando.roles.storage.certification import Certifier
 from crescando.roles.storage.cycles import CopyWork, Executed, Execution, Question, Weighing
 from crescando.roles.storage.deliveries import Arrivals
+from crescando.roles.storage.feeds import Feeds, Gap, StartFollowing
 from crescando.roles.storage.leased_reads import NO_LEASE, Serving
 from crescando.roles.storage.persistence import Configured, Journal, Persistence
 from crescando.roles.storage.reporting import Reporter
@@ -57,6 +60,7 @@ from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
 from crescando.roles.storage.scheduler.budget import Load, Mean
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
+from crescando.routing.control import Follow, Votes, decode_control
 from crescando.routing.ecast.messages import Deliver, Lease, ReadRefused
 from crescando.routing.headroom import ReportHeadroom
 from crescando.routing.loads import LoadOrder
@@ -112,8 +116,11 @@ class Storage:
             fail=self.reporter.fail,
             stage=self._stage,
             transaction_refusal=lambda tables: self.config.transaction_refusal(tables),
+            certify=lambda certificate, steps, n: self.certifier.take(certificate, steps, self.config, n),
         )
         self.waiting = self.arrivals.waiting
+        self.certifier: Certifier = Certifier(me, self.limits.vote_s, self.waiting, self.reporter, multicast)
+        self.feeds = Feeds(self.limits)
         self.staging = Staging(me, self.limits, put=self.waiting.put_step, fail=self.reporter.refuse)
         self.copies = Copies(
             me,
@@ -123,7 +130,7 @@ class Storage:
             keep=self.reporter.keep_moved,
             late=self.staging.late,
         )
-        self._areas = Areas()
+        self._areas = Areas(self.feeds)
         self._journal = journal
         self.is_restored = journal is not None
         """Whether the engine starts with the tables of the first configuration."""
@@ -179,7 +186,7 @@ class Storage:
     @property
     def is_idle(self) -> bool:
         """Whether everything delivered is executed and no cycle is running."""
-        return not (self._is_busy or self.waiting)
+        return not (self._is_busy or self.waiting or self.certifier.held)
 
     @property
     def held(self) -> Scope:
@@ -194,7 +201,8 @@ class Storage:
     @property
     def n_bytes_queued(self) -> int:
         """What queued and executing work takes."""
-        return self.waiting.n_bytes + self._cycle_bytes
+        held = self.certifier.held
+        return self.waiting.n_bytes + self._cycle_bytes + (held.n_bytes if held else 0)
 
     # Inputs.
 
@@ -205,6 +213,7 @@ class Storage:
         if self.following.is_joined:
             self.copies.begin(self.config)
             self.staging.follow(self.config)
+        self.feeds.schemas.update((schema.id, schema) for schema in self.tables)
         for schema in () if self.is_restored else self.tables:
             self.waiting.put(TableChange(None, schema), -1, 0)
 
@@ -289,6 +298,11 @@ class Storage:
         if result.pinned_bytes is not None:
             self._on_measured(result.n_bytes)
         self.reporter.report(result.results)
+        if result.validation is not None:
+            self.certifier.on_executed(result.validation)
+        while self.feeds.signals:
+            reader, table = self.feeds.signals.pop()
+            self.reporter.notify(reader, Changed(table))
         self.reporter.keep_replayed(result.moved.replayed)
         self.copies.on_executed(result.moved)
         if self.persistence is not None and result.journal is not None:
@@ -333,8 +347,9 @@ class Storage:
         for client, numbers in self._called_off.items():
             self._call_off(client, numbers)
         self._called_off.clear()
-        if not self._is_busy and not self._out.stop and (self.waiting.n or self._has_other_work):
+        if not self._is_busy and not self._out.stop and (self._has_operations or self._has_other_work):
             self._start_cycle(now_s)
+        self.certifier.flush(now_s)
         self.reporter.ledgers.flush(now_s)
         self.staging.flush(now_s, delivered=self.multicast.delivered)
         self.copies.flush(now_s, is_full=self.memory.is_full)
@@ -359,9 +374,19 @@ class Storage:
         out.send += self._serving.lease.ask(now_s, self.multicast.lead)
         ledgers_s, restraint_s = self.reporter.ledgers.wake_at_s, self._restraint.wake_at_s
         out.wake_at_s = earliest(
-            out.wake_at_s, protocol.wake_at_s, ledgers_s, restraint_s, self._serving.wake_at_s
+            out.wake_at_s,
+            protocol.wake_at_s,
+            ledgers_s,
+            restraint_s,
+            self._serving.wake_at_s,
+            self.certifier.wake_at_s,
         )
         return out
+
+    @property
+    def _has_operations(self) -> bool:
+        """Whether queued work can be executed now."""
+        return not self.certifier.is_paused if self.certifier.held else self.waiting.n > 0
 
     @property
     def _has_other_work(self) -> bool:
@@ -374,7 +399,8 @@ class Storage:
         cycle = self._out.execute = self._next_cycle()
         self._is_busy, self._busy_since_s = True, now_s
         if self.persistence is not None:
-            self.persistence.on_cycle(cycle.steps, cycle.upto if self.waiting else self.multicast.delivered)
+            has_more = self.waiting or self.certifier.held
+            self.persistence.on_cycle(cycle.steps, cycle.upto if has_more else self.multicast.delivered)
 
     def _persist(self, persistence: Persistence, now_s: float) -> None:
         """Advance checkpoints and confirm what is logged."""
@@ -382,9 +408,9 @@ class Storage:
             return
         persistence.advance(acknowledged=self.multicast.acknowledged, is_alone=len(self.config.storages) == 1)
         if not self._is_busy:
-            if self.waiting or persistence.status.is_writing:
+            if self._has_operations or persistence.status.is_writing:
                 self._start_cycle(now_s)
-            else:
+            elif not self.certifier.held:
                 persistence.logged = self.multicast.delivered
         self.multicast.limit_confirms(persistence.logged)
 
@@ -434,6 +460,10 @@ class Storage:
 
     def _apply(self, part: Delivery, index: int) -> None:
         """Follow a configuration message, its own join among them."""
+        body = decode_control(part.payload_of(index))
+        if isinstance(body, Votes):
+            self.certifier.on_votes(body)
+            return
         before = {table.id: table for table in self.tables}
         message, known = self.following.take(part, index)
         at = self.following.position
@@ -445,6 +475,11 @@ class Storage:
             self._follow_loads(message, orders)
         else:
             self.staging.follow(self.config)
+        if isinstance(body, Follow):
+            self.waiting.put(StartFollowing(at, body), at, 0)
+        for order in orders:
+            if order.kind in ("commit", "publish"):
+                self.waiting.put(Gap(at, order.load.table), at, 0)
         ledgers = self.reporter.ledgers
         for client in ledgers.present:
             if not self.config.is_member(client):
@@ -479,8 +514,8 @@ class Storage:
             self.reporter.refuse(sender, failed)
 
     def _next_cycle(self) -> Execution:
-        admitted = self.waiting.take()
-        is_light = self._is_light(admitted)
+        admitted, validation = self.certifier.admit(self.executed, self._now_s)
+        is_light = validation is None and not self.feeds.followed and self._is_light(admitted)
         self._load = admitted.load
         self._cycle_bytes += admitted.n_bytes
         upto = max(self.executed, admitted.upto)
@@ -505,6 +540,8 @@ class Storage:
             self._journal,
             self.memory.short_bytes,
             is_light and not measures,
+            validation,
+            self._now_s,
         )
 
     def _is_light(self, admitted: Admitted[Any]) -> bool:

@@ -19,7 +19,9 @@ from crescando.protocol.messages import Weighs
 from crescando.roles.limits import UNLIMITED
 from crescando.roles.storage.bulk.migration_worker import Areas, Barrier, Hand, Make, Moved
 from crescando.roles.storage.bulk.pin_worker import PinsDone, PinWork, TakePin
+from crescando.roles.storage.feeds import FeedStep
 from crescando.roles.storage.persistence import Journal, JournalStatus, JournalStep
+from crescando.roles.storage.validation import Validation
 from crescando.types import ProcessId, Scope
 
 
@@ -99,7 +101,7 @@ class CopyWork:
 class Execution:
     """One cycle's work: runs of operations, and what changes the engine between them."""
 
-    steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep, ...]
+    steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep, ...]
     upto: int
     cancelled: Cancelled | None = None
     questions: tuple[Question, ...] = ()
@@ -115,6 +117,9 @@ class Execution:
     """The measured size above which the engine must free the memory of deleted data."""
     is_light: bool = False
     """Whether it is one step of a few cheap operations, without disk access or other work."""
+    validation: Validation | None = None
+    """Set if the steps may contain commits."""
+    now_s: float = 0.0
 
     def run(
         self,
@@ -143,6 +148,8 @@ class Execution:
             return Executed(only, self.upto, took_s, worked_s, moved=_NOT_MOVED, pinned=_NOT_PINNED)
         results: list[Results] = []
         areas, has_operations = self.copies.areas, False
+        feeds, validation = areas.feeds, self.validation
+        feeds.begin_cycle(engine, self.now_s, self.upto)
         for step, written_bytes in zip(self.steps, self._written_bytes(), strict=True):
             if isinstance(step, TakePin):
                 self.pins.images.take(step, engine)
@@ -151,13 +158,21 @@ class Execution:
             elif isinstance(step, JournalStep):
                 assert self.journal is not None
                 self.journal.take(step, engine, areas.held)
+            elif isinstance(step, FeedStep):
+                results += feeds.take(step, engine)
             else:
-                executed = engine.execute(step, self.cancelled)
-                results += executed
-                has_operations = True
-                if self.journal is not None:
-                    self.journal.record(step, executed)
-                areas.note(step, written_bytes)
+                for entries in (step,) if validation is None else validation.resolve(step, engine):
+                    executed = engine.execute(entries, self.cancelled)
+                    results += executed
+                    has_operations = True
+                    if self.journal is not None:
+                        self.journal.record(entries, executed)
+                    if feeds.followed:
+                        feeds.collect(engine)
+                    areas.note(entries, written_bytes)
+                    written_bytes = 0
+        if validation is not None:
+            validation.vote_ahead(engine)
         told = tuple([(each, engine.explain(each.shape, each.parameters)) for each in self.questions])
         took_s = 0.0 if clock is None else clock() - begin_s
         worked_s = 0.0 if processor is None else processor() - busy_from_s
@@ -172,7 +187,7 @@ class Execution:
             if counted["bytes"] + moved.n_bytes > self.reclaim_bytes and isinstance(engine, Reclaiming):
                 engine.reclaim()
                 counted = engine.statistics()
-            n_bytes, pinned_bytes = counted["bytes"] + moved.n_bytes, counted["pinned_bytes"]
+            n_bytes, pinned_bytes = counted["bytes"] + moved.n_bytes + feeds.n_bytes, counted["pinned_bytes"]
         return Executed(
             tuple(results),
             self.upto,
@@ -185,6 +200,7 @@ class Execution:
             moved,
             pinned,
             logged,
+            validation,
         )
 
     def _written_bytes(self) -> Iterable[int]:
@@ -226,3 +242,4 @@ class Executed:
     moved: Moved = field(default_factory=Moved)
     pinned: PinsDone = field(default_factory=PinsDone)
     journal: JournalStatus | None = None
+    validation: Validation | None = None

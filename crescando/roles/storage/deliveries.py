@@ -23,10 +23,14 @@ from crescando.engine.statement.shape import (
     decode_row,
     decode_shapes,
 )
+from crescando.protocol.commits import CERTIFIED, Certificate, decode_certificate
+from crescando.protocol.feeds import CUT, decode_cut
 from crescando.protocol.loads import ORDERED_CHUNK, ChunkOrder, decode_chunk
 from crescando.roles.limits import StorageLimits
 from crescando.roles.storage.bulk.migration_worker import Barrier
 from crescando.roles.storage.bulk.pin_worker import TakePin
+from crescando.roles.storage.certification import is_commit
+from crescando.roles.storage.feeds import FeedStep, ReadCut
 from crescando.roles.storage.outcome_cache import Ledger
 from crescando.roles.storage.persistence import JournalStep
 from crescando.roles.storage.scheduler.admission import Admission
@@ -64,6 +68,8 @@ class Arrivals:
         Takes the order of a chunk of a load, its sender, number, position and scope.
     transaction_refusal : callable, optional
         Returns why a transaction on the given tables cannot run, or an empty string.
+    certify : callable, optional
+        Takes the certificate, steps and size of a serializable transaction's commit.
 
     Attributes
     ----------
@@ -80,8 +86,9 @@ class Arrivals:
         fail: Callable[[ProcessId, Failed], None],
         stage: Stage,
         transaction_refusal: Callable[[list[int]], str] = lambda _: "",
+        certify: Callable[[Certificate, list[Operation], int], None] | None = None,
     ) -> None:
-        self.waiting: Admission[Barrier | TakePin | JournalStep] = Admission(
+        self.waiting: Admission[Barrier | TakePin | JournalStep | FeedStep] = Admission(
             limits.cycle_operations, limits.cycle_s
         )
         self.shapes = Shapes(limits.shapes, limits.shapes_bytes)
@@ -91,6 +98,7 @@ class Arrivals:
         self._apply = apply
         self._fail = fail
         self._stage = stage
+        self._certify = certify
         self._transaction_refusal = transaction_refusal
 
     def take(self, part: Delivery) -> None:
@@ -205,29 +213,40 @@ class Arrivals:
     def _take_compound(
         self, part: Delivery, index: int, call: Call | None, shapes: _Shared, n_bytes: int
     ) -> str:
-        """Queue a transaction or a chunk of a load; returns the reason if the message is refused."""
-        if call is None or part.kind.item(index) != _WRITE:
+        """Queue a transaction, a chunk of a load or a cut; returns the reason if the message is refused."""
+        if call is None or part.kind.item(index) != (_READ if call.shape == CUT else _WRITE):
             return MALFORMED
         at, number, scope = part.position.item(index), part.number.item(index), part.scope_of(index)
-        steps = []
+        table, steps = part.table.item(index), list[Operation]()
         try:
+            cut = decode_cut(call.parameters) if call.shape == CUT else None
             chunk = decode_chunk(call.parameters) if call.shape == ORDERED_CHUNK else None
-            for step, each in enumerate(call.steps if chunk is None else ()):
+            certificate = decode_certificate(call.parameters) if call.shape == CERTIFIED else None
+            for each in () if cut or chunk else call.then if certificate else call.steps:
                 known = shapes[each.shape]
                 # Routers see only the first table of a transaction.
-                if known is None or (not step and known.shape.table != part.table.item(index)):
+                if known is None or (not steps and known.shape.table != table):
                     return MALFORMED
-                parameters = _parameters(known, each, _WRITE)
+                is_check = certificate is not None and known.shape.kind is _READ_KIND
+                parameters = _parameters(known, each, _READ if is_check else _WRITE)
+                step = -1 if is_check else 1 + (steps[-1].step if steps else -1)
                 steps.append(Operation(at, part.sender, number, known.shape, parameters, scope, step))
         except _UNDECODABLE:
             return MALFORMED
+        if certificate and not (self._certify and is_commit(certificate, [each.shape for each in steps])):
+            return MALFORMED
         if steps and (refusal := self._transaction_refusal([each.shape.table for each in steps])):
             return refusal
-        self._ledger(part.sender).scopes[number] = scope, True
-        if chunk is None:
-            self.waiting.put(steps, at, n_bytes + OPERATION_BYTES * len(steps))
-        else:
+        self._ledger(part.sender).scopes[number] = scope, cut is None
+        n_bytes += OPERATION_BYTES * len(steps)
+        if cut:
+            self.waiting.put(ReadCut(at, part.sender, number, table, scope, cut), at, 0)
+        elif chunk:
             self._stage(chunk, part.sender, number, at, scope)
+        elif certificate and self._certify:
+            self._certify(certificate, steps, n_bytes)
+        else:
+            self.waiting.put(steps, at, n_bytes)
         return ""
 
 

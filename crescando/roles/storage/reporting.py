@@ -134,6 +134,11 @@ class Reporter:
         ledger.keep_failed(failed, self._limits.records)
         self.fail(client, failed)
 
+    def notify(self, client: ProcessId, message: Any) -> None:
+        """Send a message to a client, if it is connected."""
+        if client in self._clients:
+            self._to_send.append((client, message))
+
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
         """Give what is to be sent."""
         to_send, self._to_send = self._to_send, []

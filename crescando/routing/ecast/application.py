@@ -68,6 +68,7 @@ class Application:
         self.acknowledged = 0
         self._holds_confirms = False
         self._confirm_limit = 1 << 63
+        self._is_starved = self._reported_starved = False
         self.is_expelled = False
         self.fenced = 0
         self.confirmed: int = NO_POSITION
@@ -105,6 +106,10 @@ class Application:
     def limit_confirms(self, position: int) -> None:
         """Confirm nothing above a position until the limit is raised."""
         self._confirm_limit = position
+
+    def lift_credit(self, lift: bool) -> None:
+        """Ask for deliveries beyond the credit; see `Multicast`."""
+        self._is_starved = lift
 
     def take_events(self) -> list[MulticastEvent]:
         """Give what happened since the last call, in order."""
@@ -173,6 +178,7 @@ class Application:
                 self.confirmed = min(self.delivered, self._confirm_limit)
             # What is withheld is owed to the new leader.
             self._confirm_to = peer if self.confirmed < self.delivered else None
+            self._reported_starved = False
             self._out.send.append((peer, Resume(message.ballot, self.delivered, self.confirmed)))
         elif self.lead == peer and not message.is_leader:
             self.lead = None
@@ -283,9 +289,13 @@ class Application:
             upto = min(self.delivered, self._confirm_limit)
             if upto > self.confirmed or upto == self.delivered:
                 self._out.send.append((self._confirm_to, Confirm(upto)))
-                self.confirmed = upto
+                self.confirmed, self._reported_starved = upto, False
             if upto == self.delivered:
                 self._confirm_to = None
+        is_starved = self._is_starved and self.confirmed < self.delivered
+        if is_starved != self._reported_starved and self.lead is not None:
+            self._out.send.append((self.lead, Confirm(self.confirmed, is_starved)))
+            self._reported_starved = is_starved
         out, self._out = self._out, Output()
         if self._reconnect:
             out.wake_at_s = min(self._reconnect.values())

@@ -95,9 +95,14 @@ class Deliver(msgspec.Struct, frozen=True, array_like=True, tag="deliver"):
 
 
 class Confirm(msgspec.Struct, frozen=True, array_like=True, tag="confirm"):
-    """Everything up to this position has been delivered."""
+    """Everything up to this position has been delivered.
+
+    With `is_starved`, the sender can confirm no more until it receives a later message, so its credit
+    does not apply until the next confirmation.
+    """
 
     position: int
+    is_starved: bool = False
 
 
 class Fenced(msgspec.Struct, frozen=True, array_like=True, tag="fenced"):

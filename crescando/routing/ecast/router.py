@@ -181,7 +181,7 @@ class Router(Generic[C]):
         kind = type(message)
         if kind is Confirm:
             # Half of all that a leader hears.
-            self.is_quiet = not self._confirm(peer, message.position)
+            self.is_quiet = not self._confirm(peer, message.position, message.is_starved)
         elif kind in ECAST:
             self.is_quiet = False
             self._take(peer, message, now_s)
@@ -268,13 +268,15 @@ class Router(Generic[C]):
         outbox.open(message.delivered)
         self.record.due[peer] = None
 
-    def _confirm(self, peer: ProcessId, position: int) -> bool:
+    def _confirm(self, peer: ProcessId, position: int, is_starved: bool = False) -> bool:
         """Count a confirmation; True if there may be something to answer, send or propose now."""
         window = self.window
         settled = window.confirm(peer, position)
         if settled:
             self.record.settle(settled)
         outbox = window.outboxes.get(peer)
+        if outbox is not None:
+            outbox.is_starved = is_starved
         if outbox is not None and (outbox.n_sent < len(outbox.entries) or peer in self.reads.waiting):
             self.record.due[peer] = None
             return True
@@ -552,7 +554,9 @@ class Router(Generic[C]):
             if has_reads:
                 send += [(peer, read) for read in reads.due(peer, outbox, ballot)]
             entries = outbox.entries
-            while outbox.n_sent < len(entries) and outbox.in_flight_bytes <= credit_bytes:
+            while outbox.n_sent < len(entries) and (
+                outbox.in_flight_bytes <= credit_bytes or outbox.is_starved
+            ):
                 entry = entries[outbox.n_sent]
                 parts = entry.deliveries[peer]
                 message = Deliver(ballot, entry.instance, outbox.previous, entry.last[peer], parts)

@@ -246,6 +246,7 @@ class Outbox(Generic[C]):
     previous: int = -1
     trimmed: int = -1
     is_open: bool = False
+    is_starved: bool = False
     in_flight_bytes: int = 0
 
     def open(self, delivered: int) -> None:

@@ -15,8 +15,8 @@ reconfigure            clients with the right to administer (a router that
 ready                  the receiver of a copy under way
 drop                   such clients, supers, and who sends or receives in a change
 steps of loads         clients; that a lease is over supers, that a load is here storage processes
-sync, headroom         storage processes
-pin                    clients, of tables that exist
+sync, headroom, votes  storage processes
+pin, follow            clients, of tables that exist
 =====================  ====================================================
 
 Anything else is refused. Messages of processes that are no members are void:

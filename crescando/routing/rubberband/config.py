@@ -32,6 +32,7 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
+    Follow,
     Join,
     Leave,
     MessageId,
@@ -43,6 +44,7 @@ from crescando.routing.control import (
     Suspect,
     Sync,
     Trust,
+    Votes,
 )
 from crescando.routing.headroom import NO_SHORTAGE, Headroom, ReportHeadroom
 from crescando.routing.loads import NO_LOADS, LoadOrder, Loads
@@ -527,7 +529,7 @@ class Rubberband:
         membership, changes, layout = self.membership, self.changes, self.layout
         at = MessageId(message.sender, message.number)
         match body:
-            case None | Pin() | Sync() | Denied() | Command():
+            case None | Pin() | Sync() | Votes() | Follow() | Denied() | Command():
                 return self, frozenset()
             case Join(process):
                 membership = membership.joined(process)

@@ -133,6 +133,9 @@ class RecordedMulticast:
     def limit_confirms(self, position: int) -> None:
         self.inner.limit_confirms(position)
 
+    def lift_credit(self, lift: bool) -> None:
+        self.inner.lift_credit(lift)
+
     def take_events(self) -> list[MulticastEvent]:
         events = self.inner.take_events()
         for event in events:

@@ -25,6 +25,8 @@ from crescando.engine.statement.shape import (
     encode_parameters,
     encode_shapes,
 )
+from crescando.protocol.commits import CERTIFIED
+from crescando.protocol.feeds import CUT
 from crescando.protocol.loads import ORDERED_CHUNK
 from crescando.protocol.requests import Alike, Request, Step
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run
@@ -143,6 +145,20 @@ class Packing:
             shape = request.shape
             if request.is_config:
                 payload, kind, table, grows, self._room = request.order, _CONFIG_MESSAGE, -1, False, 0
+            elif request.order and request.then:
+                payload = encode_call(CERTIFIED, request.order, tuple(map(self._call, request.then)))
+                kind, table, grows = (
+                    _WRITE_MESSAGE,
+                    request.then[0].shape.table,
+                    any(x.shape.may_grow for x in request.then),
+                )
+            elif request.order and request.load is None:
+                payload, kind, table, grows = (
+                    encode_call(CUT, request.order),
+                    _READ_MESSAGE,
+                    shape.table,
+                    False,
+                )
             elif request.order:
                 payload = encode_call(ORDERED_CHUNK, request.order)
                 kind, table, grows = _WRITE_MESSAGE, shape.table, True

@@ -158,7 +158,7 @@ class Copies:
         if not known.has_begun and not common(known.missing, transfer.awaited):
             known.begin(now_s)
             borders = () if self._layout is None else self._layout[2]
-            self._put(OpenArea(copy, known.scope, known.missing, borders), at)
+            self._put(OpenArea(copy, known.scope, known.missing, borders, at), at)
             if known.needs_session and known.sender in self._sessions:
                 self._to_send.append((known.sender, known.on_connected()))
 

@@ -24,6 +24,8 @@ from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind
 from crescando.errors import InvariantError
 from crescando.protocol.migration import CopyId
+from crescando.roles.limits import StorageLimits
+from crescando.roles.storage.feeds import Feeds
 from crescando.schema import TableSchema
 from crescando.scopes import common, covers, cut, merged, subtract
 from crescando.types import Scope
@@ -84,6 +86,7 @@ class OpenArea:
     scope: Scope
     missing: Scope
     borders: tuple[int, ...]
+    at: int = -1
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,9 +290,11 @@ class Budget:
 
 
 class Areas:
-    """The images and areas of one engine."""
+    """The images and areas of one engine, whose change logs move with its rows."""
 
-    def __init__(self) -> None:
+    def __init__(self, feeds: Feeds | None = None) -> None:
+        self.feeds = feeds or Feeds(StorageLimits())
+        self._histories: dict[CopyId, list[Piece]] = {}
         self._areas: dict[CopyId, _Area] = {}
         self._images: dict[CopyId, Image] = {}
         self._held: Scope = ()
@@ -312,11 +317,14 @@ class Areas:
         match step:
             case TableChange():
                 step.carry_out(engine)
+                if schema := step.after or step.before:
+                    self.feeds.alter(schema.id, step.after)
                 self._note(_Logged(step))
             case Recut():
                 self._recut(step, engine)
             case OpenArea():
                 area = self._areas[step.copy] = _Area(step.scope, step.missing, None)
+                self.feeds.expect(step.missing, step.at)
                 try:
                     area.engine = engine.beside(cut(step.missing, step.borders)) if step.missing else None
                 except CapabilityError as refusal:
@@ -326,11 +334,12 @@ class Areas:
                     image = self._images[step.copy] = engine.image(step.scope)
                 except CapabilityError:
                     return  # The receiver runs the same engine and aborts the transfer.
-                self._taken.append(
-                    ImageTaken(step.copy, step.at, image.n_pieces, image.n_rows, image.n_bytes)
-                )
+                history = self._histories[step.copy] = self.feeds.export(step.scope)
+                n_pieces = image.n_pieces + len(history)
+                self._taken.append(ImageTaken(step.copy, step.at, n_pieces, image.n_rows, image.n_bytes))
             case EndCopy():
                 self._areas.pop(step.copy, None)
+                self._histories.pop(step.copy, None)
                 sent = self._images.pop(step.copy, None)
                 if sent is not None:
                     sent.close()
@@ -421,11 +430,16 @@ class Areas:
         image = self._images.get(make.copy)
         pieces: list[Piece] = []
         if image is not None:
-            n_bytes = 0
-            while make.first + len(pieces) < image.n_pieces and n_bytes < make.bytes_max:
+            n_bytes, history = 0, self._histories[make.copy]
+            while (at := make.first + len(pieces)) < image.n_pieces + len(
+                history
+            ) and n_bytes < make.bytes_max:
                 if not budget.allows(is_first=not pieces):
                     break
-                pieces.append(budget.spend(partial(image.piece, make.first + len(pieces))))
+                is_rows = at < image.n_pieces
+                pieces.append(
+                    budget.spend(partial(image.piece, at)) if is_rows else history[at - image.n_pieces]
+                )
                 n_bytes += pieces[-1].n_bytes
         return tuple(pieces)
 
@@ -436,7 +450,11 @@ class Areas:
         is_first = True
         while area.pieces and budget.allows(is_first=is_first):
             piece = area.pieces.popleft()
-            budget.spend(partial(beside.take_in, piece))
+            budget.spend(
+                partial(self.feeds.take_in, piece, engine)
+                if piece.history
+                else partial(beside.take_in, piece)
+            )
             area.n_taken += 1
             area.n_rows += len(piece.position)
             is_first = False
@@ -448,7 +466,12 @@ class Areas:
             replayed += beside.execute((area.late.popleft(),))
         n_batches = 0
         while area.log and (n_batches < REPLAYS_MIN or budget.is_left):
+            is_followed = bool(self.feeds.followed)
+            if is_followed:
+                self.feeds.watch(beside)
             replayed += _replay(area, beside, operations_max)
+            if is_followed:
+                self.feeds.collect(beside)
             n_batches += 1
         if not area.log:
             engine.adopt(beside)

@@ -24,6 +24,7 @@ from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Kind, Operation, Shape
 from crescando.roles.storage.scheduler.batches import WEIGHT_BYTES, Bunch
 from crescando.roles.storage.scheduler.budget import STRETCH_MAX, Costs, Load, Scan
+from crescando.roles.storage.validation import Certified
 from crescando.types import ProcessId
 
 C = TypeVar("C")
@@ -65,7 +66,7 @@ class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
         Under which it is learned what a step of a load costs.
     """
 
-    work: tuple[Operation, ...] | LoadStep | C
+    work: tuple[Operation, ...] | LoadStep | Certified | C
     last_position: int
     n_bytes: int
     expected_s: float = 0.0
@@ -141,8 +142,8 @@ class Admitted(Generic[C]):
             self.upto = max(self.upto, each.last_position)
             if isinstance(each, Bunch):
                 self.add(each.entries, 0 if each.is_read else each.n_bytes)
-            elif isinstance(each.work, LoadStep):
-                self.add((each.work,), each.n_bytes)
+            elif isinstance(each.work, (LoadStep, Certified)):
+                self.add((cast("Entry", each.work),), each.n_bytes)  # The cycle resolves commits.
             elif isinstance(each.work, tuple):
                 self.add(each.entries, each.n_bytes)
             else:
@@ -207,8 +208,8 @@ class Admission(Generic[C]):
         self._sort_in()
         self._put_in_order(whole)
 
-    def put_step(self, step: LoadStep, shape: Shape, n_bytes: int) -> None:
-        """Let a step of a load wait behind all others."""
+    def put_step(self, step: LoadStep | Certified, shape: Shape, n_bytes: int) -> None:
+        """Let a step of a load, or a commit, wait behind all others."""
         each_s = self.costs.of(shape).each_s
         weight = max(1.0, n_bytes / WEIGHT_BYTES)
         whole: Whole[C] = Whole(step, step.position, n_bytes, weight * each_s, shape)
@@ -248,6 +249,10 @@ class Admission(Generic[C]):
             waiting = queue.by_shape[id(bunch.shape)] = deque()
         waiting.append(bunch)
         queue.count(len(bunch))
+
+    def nothing(self) -> Admitted[C]:
+        """Return a cycle without operations."""
+        return Admitted(Load(self.costs, self._operations_max, self._target_s, 1))
 
     def take(self) -> Admitted[C]:
         """Give what shares the next cycle, in order."""

@@ -1,0 +1,46 @@
+"""The commit of a serializable transaction: its reads as digests, and its writes.
+
+The message is a write to the owners of all ranges involved. Its steps are the checks, which are reads with
+one ``sum(row_hash(...))`` each, followed by the writes.
+"""
+
+from __future__ import annotations
+
+from bisect import bisect_right
+
+import msgspec
+
+from crescando.engine.base import Partials
+from crescando.engine.expressions.row_hash import WORD
+from crescando.types import Scope
+
+CERTIFIED = -2
+"""In place of a shape's number: the parameters of the call are a `Certificate`."""
+
+CONFLICT = "conflict"
+"""The `Failed.kind` of an aborted transaction."""
+
+CHANGED = "another write changed rows that the transaction had read; run it again"
+
+
+class Certificate(msgspec.Struct, frozen=True, array_like=True):
+    """The sum of the checks' digests modulo 2**64, and the key ranges of each step."""
+
+    expected: int
+    ranges: tuple[Scope, ...]
+
+
+encode_certificate = msgspec.msgpack.Encoder().encode
+decode_certificate = msgspec.msgpack.Decoder(Certificate).decode
+
+
+def digests_of(page: Partials) -> list[int]:
+    """Return the digest of each check in a result page."""
+    states, offsets = page.states[0], page.offsets.tolist()
+    digests = [0] * len(page.number)
+    for group, limb, digit in zip(
+        *(x.tolist() for x in (states.group, states.limb, states.digit)), strict=True
+    ):
+        if limb < 2:  # Higher digits of 32 bits vanish modulo 2**64; the last ones are counts.
+            digests[bisect_right(offsets, group) - 1] += digit << 32 * limb
+    return [each & WORD for each in digests]

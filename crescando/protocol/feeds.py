@@ -1,0 +1,33 @@
+"""Messages of change feeds.
+
+A `Follow` message in the log makes every storage process keep a table's changes. A `Cut` is an ordered read
+of the changes up to its own position; its rows are `engine.changes.Events`.
+"""
+
+from __future__ import annotations
+
+import msgspec
+
+CUT = -3
+"""In place of a shape's number: the parameters of the call are a `Cut`."""
+
+
+class Cut(msgspec.Struct, frozen=True, array_like=True):
+    """Asks for the changes after a position. It fails like a stale statement if any are missing.
+
+    Positions repeat after a restart, so `lease` names a `Follow` that preceded `after` in the same run.
+    """
+
+    version: int
+    lease: bytes
+    after: int
+
+
+class Changed(msgspec.Struct, frozen=True, array_like=True, tag="changed"):
+    """Signals a change since the client's last cut. It is only a hint, and may be lost."""
+
+    table: int
+
+
+encode_cut = msgspec.msgpack.Encoder().encode
+decode_cut = msgspec.msgpack.Decoder(Cut).decode

@@ -1,0 +1,271 @@
+"""The change logs of one storage process and the leases that keep them. Only the scan thread changes them.
+
+Every replica keeps its own log, so any of them can answer a cut. There is no state per subscription.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from itertools import pairwise
+from typing import Any, cast
+
+import msgspec
+import numpy as np
+
+from crescando.engine.base import CapabilityError, Engine, Failed, Piece, Results, Rows
+from crescando.engine.changes import ChangeCapture, Events
+from crescando.engine.statement.shape import Column
+from crescando.protocol.feeds import Cut
+from crescando.roles.limits import StorageLimits
+from crescando.roles.storage.change_log import ChangeLog, Floors
+from crescando.routing.control import Follow
+from crescando.schema import DataType, TableSchema
+from crescando.types import ProcessId, Scope
+
+LEASES_MAX = 1 << 16
+"""Leases per table; the oldest give way."""
+
+PAGE_BYTES = 4 << 20
+
+READER_S = 30.0
+"""A session counts as a reader for this long after its last cut."""
+
+GAP = "the changes after that position are no longer available"
+
+_NOBODY = ProcessId("", "")
+_NO_EVENTS = (Column(DataType.INT64, np.zeros(0, np.int64)),)
+
+
+@dataclass(frozen=True, slots=True)
+class StartFollowing:
+    """A delivered `Follow`."""
+
+    position: int
+    follow: Follow
+
+
+@dataclass(frozen=True, slots=True)
+class ReadCut:
+    """A delivered `Cut`."""
+
+    position: int
+    sender: ProcessId
+    number: int
+    table: int
+    scope: Scope
+    cut: Cut
+
+
+@dataclass(frozen=True, slots=True)
+class Gap:
+    """The commit of a bulk load, whose changes are not captured."""
+
+    position: int
+    table: int
+
+
+FeedStep = StartFollowing | ReadCut | Gap
+
+
+class _History(msgspec.Struct, array_like=True):
+    """What accompanies a table's events in a range transfer. Times are relative."""
+
+    floors: Floors
+    leases: dict[bytes, float]
+    keeps_all_s: float
+
+
+@dataclass(slots=True)
+class _Followed:
+    log: ChangeLog
+    leases: dict[bytes, float] = field(default_factory=dict)
+    until_s: float = 0.0
+    keeps_all_until_s: float = 0.0
+    readers: dict[ProcessId, tuple[int, float]] = field(default_factory=dict)
+    """The position and time of each session's last cut."""
+    unaware: dict[ProcessId, None] = field(default_factory=dict)
+    """The readers to signal at the next change."""
+
+    def add_lease(self, lease: bytes, until_s: float, now_s: float) -> None:
+        leases = self.leases
+        while leases and (len(leases) >= LEASES_MAX or next(iter(leases.values())) < now_s):
+            del leases[next(iter(leases))]
+        leases[lease], self.until_s = until_s, max(self.until_s, until_s)
+
+
+class Feeds:
+    """The followed tables.
+
+    Attributes
+    ----------
+    schemas : dict
+        The main engine's tables, by id.
+    signals : list of (ProcessId, int)
+        Sessions to notify, each with the table that has changed.
+    n_readers, lag : int
+        For metrics: the sessions that follow a table, and the events that the slowest has not fetched.
+    """
+
+    def __init__(self, limits: StorageLimits) -> None:
+        self.followed: dict[int, _Followed] = {}
+        self.schemas: dict[int, TableSchema] = {}
+        self.signals: list[tuple[ProcessId, int]] = []
+        self.n_readers = self.lag = 0
+        self._limits = limits
+        self._now_s = self._measure_at_s = 0.0
+        self._position = -1
+        self._refusal = ""
+
+    @property
+    def n_bytes(self) -> int:
+        """The memory of all logs."""
+        return sum(each.log.n_bytes for each in self.followed.values())
+
+    def begin_cycle(self, engine: Engine, now_s: float, upto: int) -> None:
+        """Stop following the tables whose leases have expired."""
+        self._now_s, self._position = now_s, upto
+        if not self.followed or now_s < self._measure_at_s:
+            return
+        self._measure_at_s, self.n_readers, self.lag = now_s + 0.5, 0, 0
+        for table, each in list(self.followed.items()):
+            each.readers = {x: last for x, last in each.readers.items() if now_s < last[1] + READER_S}
+            each.unaware = {x: None for x in each.unaware if x in each.readers}
+            if each.until_s < now_s:
+                del self.followed[table]
+                self.watch(engine)
+            elif each.readers:
+                self.n_readers += len(each.readers)
+                self.lag = max(self.lag, each.log.count_after(min(each.readers.values())[0]))
+
+    def watch(self, engine: Engine) -> None:
+        """Make the main engine, or a shadow engine, capture the followed tables."""
+        try:
+            cast("ChangeCapture", engine).capture(tuple(self.followed))
+        except CapabilityError as error:
+            self._refusal = str(error)
+            self.followed.clear()
+
+    def collect(self, engine: Engine) -> None:
+        """Log the changes that an engine has captured."""
+        for captured in cast("ChangeCapture", engine).take_changes():
+            each = self.followed.get(captured.table)
+            if each is None or each.log.schema.version != captured.version:
+                continue  # A shadow engine replays writes that precede a schema change.
+            if captured.events is None:
+                each.log.clear(captured.position)
+            else:
+                self._append(each, captured.events)
+            self._signal(each)
+
+    def _append(self, each: _Followed, events: Events) -> None:
+        each.log.append(events)
+        if each.keeps_all_until_s < self._now_s:
+            each.log.purge(self._limits.feed_purge_bytes)
+        while self.n_bytes > self._limits.feed_bytes:
+            max((x.log for x in self.followed.values()), key=lambda log: log.n_bytes).drop_oldest()
+
+    def _signal(self, each: _Followed) -> None:
+        self.signals += [(reader, each.log.schema.id) for reader in each.unaware]
+        each.unaware.clear()
+
+    def take(self, step: FeedStep, engine: Engine) -> Iterator[Results]:
+        """Perform a step between two operations."""
+        if isinstance(step, ReadCut):
+            yield from self._answer(step)
+        elif isinstance(step, StartFollowing):
+            each, until_s = self._follow(step.follow.table, step.position), self._now_s + step.follow.lease_s
+            each.add_lease(step.follow.lease, until_s, self._now_s)
+            if step.follow.keeps_all:
+                each.keeps_all_until_s = max(each.keeps_all_until_s, until_s)
+            self.watch(engine)
+        elif step.table in self.followed:
+            each = self.followed[step.table]
+            each.log.clear(step.position)
+            self._signal(each)
+
+    def alter(self, table: int, schema: TableSchema | None) -> None:
+        """Note that a table was created, altered or dropped. Cuts for an old schema then fail."""
+        each = self.followed.get(table)
+        if each is not None:
+            each.log.clear(-1)
+            each.log.schema = schema or each.log.schema
+            self._signal(each)
+        if schema is None:
+            self.schemas.pop(table, None)
+            self.followed.pop(table, None)
+        else:
+            self.schemas[table] = schema
+
+    def _follow(self, table: int, start: int) -> _Followed:
+        if table not in self.followed:
+            self.followed[table] = _Followed(ChangeLog(self.schemas[table], start))
+        return self.followed[table]
+
+    def _answer(self, step: ReadCut) -> Iterator[Results]:
+        each, cut = self.followed.get(step.table), step.cut
+        if (
+            each is None
+            or each.leases.get(cut.lease, -1.0) < self._now_s
+            or each.log.schema.version != cut.version
+            or not max((at for _, at in each.log.floors(step.scope)), default=-1) <= cut.after < step.position
+        ):
+            kind, text = ("unsupported", self._refusal) if self._refusal else ("schema", GAP)
+            failed = Failed(step.number, step.position, step.scope, kind, (), text)
+            yield Results(_NOBODY, step.sender, step.position, failed=(failed,))
+            return
+        each.readers[step.sender], each.unaware[step.sender] = (step.position, self._now_s), None
+        pages = _pages(each.log.after(cut.after, step.scope)) or [_NO_EVENTS]
+        number, position, scope = np.array([[step.number], [step.position], [0]], np.int64)
+        for part, columns in enumerate(pages):
+            offsets, names = np.array([0, len(columns[0])], np.int64), ("",) * len(columns)
+            rows = Rows(
+                number, position, scope, (step.scope,), offsets, names, columns, part, part + 1 < len(pages)
+            )
+            yield Results(_NOBODY, step.sender, step.position, rows=(rows,))
+
+    # Range transfers.
+
+    def expect(self, scope: Scope, position: int) -> None:
+        """Prepare for ranges that are transferred as of a position."""
+        for each in self.followed.values():
+            each.log.forget(scope, position)
+
+    def export(self, scope: Scope) -> list[Piece]:
+        """Return the events and leases that accompany transferred ranges."""
+        pieces = []
+        for table, each in self.followed.items():
+            leases = {lease: until_s - self._now_s for lease, until_s in each.leases.items()}
+            history = _History(each.log.floors(scope), leases, each.keeps_all_until_s - self._now_s)
+            encoded, version = msgspec.msgpack.encode(history), each.log.schema.version
+            pieces += [
+                Piece(table, version, np.zeros(0, np.uint64), columns, history=encoded)
+                for columns in _pages(each.log.after(-1, scope)) or [()]
+            ]
+        return pieces
+
+    def take_in(self, piece: Piece, engine: Engine) -> None:
+        """Add a piece from `export`."""
+        history = msgspec.msgpack.decode(piece.history, type=_History)
+        if piece.table not in self.schemas:
+            return
+        each = self._follow(piece.table, self._position)
+        for lease, left_s in history.leases.items():
+            each.add_lease(lease, self._now_s + left_s, self._now_s)
+        each.keeps_all_until_s = max(each.keeps_all_until_s, self._now_s + history.keeps_all_s)
+        each.log.set_floors(history.floors)
+        if piece.columns and piece.version == each.log.schema.version:
+            self._append(each, Events(piece.columns))
+        self.watch(engine)
+
+
+def _pages(parts: list[Events]) -> list[tuple[Any, ...]]:
+    """Return the columns of events, in pages of about `PAGE_BYTES`."""
+    if not parts:
+        return []
+    events = Events.join(parts)
+    n_pages = min(len(events), 1 + events.n_bytes // PAGE_BYTES)
+    if n_pages == 1:
+        return [events.columns]
+    bounds = [page * len(events) // n_pages for page in range(n_pages + 1)]
+    return [events.take(np.arange(start, stop)).columns for start, stop in pairwise(bounds)]

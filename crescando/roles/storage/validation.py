@@ -1,0 +1,194 @@
+"""Evaluates the checks of transactions in the scan thread, sharing scans between them.
+
+A check may run ahead of its position only if no write in between overlaps its key ranges. An overlap
+causes another scan, never an abort, so replicas reach the same verdicts however they batch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Iterator, Sequence
+from dataclasses import dataclass, field
+from itertools import islice
+
+from crescando.engine.base import Engine, Failed, Results
+from crescando.engine.expressions.row_hash import WORD
+from crescando.engine.statement.operations import Entry, Operations
+from crescando.engine.statement.shape import Kind, Operation, Shape
+from crescando.protocol.commits import CHANGED, CONFLICT, digests_of
+from crescando.routing.control import CommitVote
+from crescando.types import KeyRange, ProcessId, Scope
+
+AHEAD_MAX = 512
+"""Entries whose checks share one scan."""
+
+_NOBODY = ProcessId("", "")
+
+Footprint = list[tuple[int, KeyRange]]
+"""Key ranges, each with its table."""
+
+Digests = dict[Scope, int] | None
+"""The digest of a transaction's reads in each scope; None if a check failed."""
+
+
+@dataclass(slots=True, eq=False)
+class Certified:
+    """A delivered commit.
+
+    Attributes
+    ----------
+    checks : list
+        The shape, parameters and scope of each read that this process evaluates.
+    writes : list of Operation
+        Empty if this process holds none of the written ranges and only votes.
+    is_voted : bool
+        Whether votes decide it. Otherwise this process holds every range that was read.
+    refusal : str or None
+        Why it aborts; empty if it commits, None while undecided.
+    """
+
+    position: int
+    sender: ProcessId
+    number: int
+    expected: int
+    checks: list[tuple[Shape, tuple[object, ...], Scope]]
+    writes: list[Operation]
+    read: Footprint
+    written: Footprint
+    is_voted: bool
+    has_voted: bool = False
+    refusal: str | None = None
+
+    @property
+    def is_waiting(self) -> bool:
+        """Whether execution must pause here until votes arrive."""
+        return self.is_voted and self.refusal is None and bool(self.writes)
+
+    def decide(self, digests: Iterable[int]) -> None:
+        """Compare the digests of all reads with those that the client saw."""
+        self.refusal = "" if sum(digests) & WORD == self.expected else CHANGED
+
+
+class _Writes:
+    """The key ranges written since a scan."""
+
+    def __init__(self) -> None:
+        self._points: dict[int, set[int]] = {}
+        self._ranges: Footprint = []
+
+    def add(self, written: Footprint) -> None:
+        for table, (low, high) in written:
+            if low == high:
+                self._points.setdefault(table, set()).add(low)
+            else:
+                self._ranges.append((table, KeyRange(low, high)))
+
+    def overlap(self, read: Footprint) -> bool:
+        for table, (low, high) in read:
+            points = self._points.get(table, ())
+            if low in points if low == high else any(low <= each <= high for each in points):
+                return True
+            if any(table == other and low <= its.high and its.low <= high for other, its in self._ranges):
+                return True
+        return False
+
+
+def _is_read(entry: Entry) -> bool:
+    return isinstance(entry, (Operation, Operations)) and entry.shape.kind is Kind.READ
+
+
+def _upcoming(entries: Iterable[Entry | Certified]) -> Iterator[Certified]:
+    """Yield the commits before the next ordinary write, whose key ranges are not known here."""
+    for entry in islice(entries, AHEAD_MAX):
+        if isinstance(entry, Certified):
+            yield entry
+        elif not _is_read(entry):
+            return
+
+
+@dataclass(slots=True)
+class Validation:
+    """The commits of one cycle.
+
+    Attributes
+    ----------
+    ahead : sequence
+        The entries from the commit at which the cycle pauses.
+    """
+
+    ahead: Sequence[Entry | Certified] = ()
+    votes: list[CommitVote] = field(default_factory=list)
+    aborted: list[Results] = field(default_factory=list)
+    n_commits: int = 0
+
+    def resolve(self, entries: Sequence[Entry | Certified], engine: Engine) -> Iterator[list[Entry]]:
+        """Yield the entries with each commit replaced by its writes, or dropped.
+
+        The caller must execute each list before it asks for the next.
+        """
+        ready: list[Entry] = []
+        found: dict[Certified, Digests] = {}
+        since = _Writes()
+        for place, entry in enumerate(entries):
+            if not isinstance(entry, Certified):
+                ready.append(entry)
+                continue
+            if entry.refusal is None and not entry.has_voted:
+                if entry not in found or since.overlap(entry.read):
+                    if not all(map(_is_read, ready)):
+                        yield ready
+                        ready = []
+                    upcoming = _upcoming(entries[place : place + AHEAD_MAX])
+                    found = _evaluate([x for x in upcoming if x.refusal is None and not x.is_waiting], engine)
+                    since = _Writes()
+                digests = found[entry]
+                if entry.is_voted:
+                    self._vote(entry, digests)
+                elif digests is None:
+                    entry.refusal = CHANGED
+                else:
+                    entry.decide(digests.values())
+            if entry.writes and entry.refusal:
+                failed = Failed(entry.number, entry.position, (), CONFLICT, (), entry.refusal)
+                self.aborted.append(Results(_NOBODY, entry.sender, entry.position, failed=(failed,)))
+            elif entry.writes:
+                self.n_commits += 1
+                ready += entry.writes
+                since.add(entry.written)
+        if ready:
+            yield ready
+
+    def vote_ahead(self, engine: Engine) -> None:
+        """Vote on the commit at which the cycle pauses, and on later ones that do not depend on it."""
+        independent, since = [], _Writes()
+        for each in _upcoming(self.ahead):
+            if each.is_voted and not (each.has_voted or since.overlap(each.read)):
+                independent.append(each)
+            if each.writes and not each.refusal:
+                since.add(each.written)
+        for commit, digests in _evaluate(independent, engine).items():
+            self._vote(commit, digests)
+
+    def _vote(self, commit: Certified, digests: Digests) -> None:
+        commit.has_voted = True
+        if digests is None:
+            self.votes.append(CommitVote(commit.position, None))
+        elif digests:
+            self.votes.append(CommitVote(commit.position, tuple((arc, x) for (arc,), x in digests.items())))
+
+
+def _evaluate(commits: Sequence[Certified], engine: Engine) -> dict[Certified, Digests]:
+    checks = [(commit, check) for commit in commits for check in commit.checks]
+    reads = [
+        Operation(commits[0].position, _NOBODY, number, *check) for number, (_, check) in enumerate(checks)
+    ]
+    answers: dict[int, int] = {}
+    for results in engine.execute(reads) if reads else ():
+        for page in results.partials:
+            answers.update(zip(page.number.tolist(), digests_of(page), strict=True))
+    found: dict[Certified, Digests] = {commit: {} for commit in commits}
+    for number, (commit, (_, _, scope)) in enumerate(checks):
+        if number not in answers:
+            found[commit] = None
+        elif (digests := found[commit]) is not None:
+            digests[scope] = (digests.get(scope, 0) + answers[number]) & WORD
+    return found
