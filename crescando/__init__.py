@@ -26,6 +26,9 @@ from crescando.client.execution.handles import ReadHandle, TransactionHandle, Wr
 from crescando.client.execution.outcome import WriteResult
 from crescando.client.expressions import functions
 from crescando.client.expressions.expression import Expr, col, lit, param
+from crescando.client.feeds.feed import Feed
+from crescando.client.feeds.subscription import ChangeBatch
+from crescando.client.interactive import SerializableTransaction
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
 from crescando.client.transaction import Transaction
@@ -44,9 +47,11 @@ __version__ = "0.1.0"
 
 __all__ = [
     "Answer",
+    "ChangeBatch",
     "ColumnDef",
     "DataType",
     "Expr",
+    "Feed",
     "HashPartition",
     "Load",
     "LoadOutcome",
@@ -57,6 +62,7 @@ __all__ = [
     "PinnedPart",
     "RangePartition",
     "ReadHandle",
+    "SerializableTransaction",
     "Session",
     "StagedPart",
     "Store",

@@ -8,9 +8,10 @@ depend on how a cluster is built.
 from __future__ import annotations
 
 import asyncio
+import inspect
 import threading
 import time
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -35,7 +36,10 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ControlHandle, TransactionHandle, WriteHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.interactive import SerializableTransaction
 from crescando.client.prepared import BoundOperation, submit_many
+from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
 from crescando.client.transaction import Transaction
 from crescando.engine.statement.partitioner import with_fingerprint
@@ -49,6 +53,7 @@ if TYPE_CHECKING:
     from crescando.client.sql.executor import Executor
 
 C = TypeVar("C")
+T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 10.0
 """How long closing waits for what is on its way, if nobody says otherwise."""
@@ -82,7 +87,8 @@ class Session:
         Parameters
         ----------
         text : str
-            A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE.
+            A query, INSERT, UPDATE, DELETE or EXPLAIN, or CREATE, ALTER or DROP TABLE. Between BEGIN
+            and COMMIT or ROLLBACK, all SQL statements of the session form one transaction.
         params : sequence or mapping
             Values for ``?`` or ``$1``, or for ``:name``.
         timeout_s : float, optional
@@ -122,6 +128,15 @@ class Session:
         error either here or from the handle.
         """
         return (self._executor or self._new_executor()).submit(text, params)
+
+    def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
+        """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
+        return (self._executor or self._new_executor()).run_many(text, params_list, timeout_s)
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether the SQL statement BEGIN has opened a transaction that has not ended."""
+        return self._executor is not None and self._executor.in_transaction
 
     def _new_executor(self) -> Executor:
         from crescando.client.sql.executor import Executor
@@ -278,6 +293,70 @@ class Session:
             One handle per operation, in the same order.
         """
         return submit_many(self._desk, operations)
+
+    def run_transaction(
+        self, function: Callable[[SerializableTransaction], T], *, timeout_s: float | None = None
+    ) -> T:
+        """Call ``function(tx)`` in a serializable transaction, commit it, and return the function's value.
+
+        After a conflict the function is called again, so it must have no other side effects. If it
+        raises, nothing is written and the exception propagates, unless inconsistent reads may have
+        caused it.
+
+        Parameters
+        ----------
+        function : callable
+            Reads and writes through a `SerializableTransaction`.
+        timeout_s : float, optional
+            Seconds for all attempts together. Defaults to the session's timeout.
+
+        Raises
+        ------
+        DeadlineError
+            If no attempt has committed in time.
+        OperationError
+            For other failures; see `SerializableTransaction.commit`.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> def withdraw(tx):
+        ...     [(euro,)] = tx.sql("SELECT euro FROM accounts WHERE id = 1")
+        ...     return euro >= 80 and tx.sql("UPDATE accounts SET euro = euro - 80 WHERE id = 1").affected
+        >>> with crescando.open() as store:
+        ...     store.sql("CREATE TABLE accounts (id INTEGER PRIMARY KEY, euro INTEGER)")
+        ...     _ = store.sql("INSERT INTO accounts VALUES (1, 100)")
+        ...     store.run_transaction(withdraw), store.run_transaction(withdraw)
+        (1, False)
+        """
+
+        def call(desk: TransactionDesk) -> T:
+            value = function(SerializableTransaction(desk, self.table))
+            if inspect.iscoroutine(value):
+                value.close()
+                raise StatementError(
+                    "the function is asynchronous; use await run_transaction_async(function)"
+                )
+            return value
+
+        self._desk.check_usable()
+        return retrying(self._desk, call, checked_timeout(timeout_s, self._desk.timeout_s))
+
+    async def run_transaction_async(
+        self, function: Callable[[SerializableTransaction], Awaitable[T]], *, timeout_s: float | None = None
+    ) -> T:
+        """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
+        self._desk.check_usable()
+        seconds = checked_timeout(timeout_s, self._desk.timeout_s)
+        return await retrying_async(
+            self._desk, lambda desk: function(SerializableTransaction(desk, self.table)), seconds
+        )
+
+    def begin(self, *, timeout_s: float | None = None) -> SerializableTransaction:
+        """Begin a serializable transaction that the caller commits, and retries after `ConflictError`."""
+        self._desk.check_usable()
+        desk = TransactionDesk(self._desk, checked_timeout(timeout_s, self._desk.timeout_s))
+        return SerializableTransaction(desk, self.table)
 
     def transaction(self) -> Transaction:
         """Begin a `Transaction`: writes that take effect together, at one log position.

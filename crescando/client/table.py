@@ -9,7 +9,7 @@ from concurrent.futures import Future
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
-from typing import Any, get_args
+from typing import Any, Literal, get_args
 
 from crescando.client.binder.arguments import (
     Columns,
@@ -41,6 +41,7 @@ from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteH
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
 from crescando.client.expressions.expression import data_type
+from crescando.client.feeds.feed import Feed
 from crescando.client.prepared import (
     SCHEMA_ERRORS,
     Build,
@@ -52,7 +53,7 @@ from crescando.client.prepared import (
 )
 from crescando.engine.statement.shape import Kind
 from crescando.errors import CrescandoError, SpecError, StatementError
-from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError
+from crescando.protocol.requests import Explanation, Isolation, ReadInterruptedError, Request
 from crescando.schema import ColumnDef, DataType, TableSchema, check_column_name
 
 RECHECK_S = 1.0
@@ -170,6 +171,7 @@ class Table:
 
     def _alter(self, change: Callable[..., Future[None]], *arguments: object) -> ControlHandle[None]:
         self._desk.check_usable()
+        self._desk.before_ddl(self.name)
         future = change(self.name, *arguments)
         return ControlHandle(self._desk.home, future, lambda _: None, f"the change of table {self.name!r}")
 
@@ -469,6 +471,55 @@ class Table:
         ``table.prepare_update(...).explain(params)``.
         """
         return self.prepare_select(columns, where).explain(params, timeout_s=timeout_s)
+
+    def subscribe(
+        self,
+        where: Where = None,
+        params: Params = (),
+        *,
+        keep: Literal["latest", "all"] = "latest",
+        after: str | None = None,
+        retain_s: float = 600.0,
+    ) -> Feed:
+        """Follow the rows that match a predicate: first a snapshot, then batches of changes.
+
+        Parameters
+        ----------
+        where, params
+            As for `select`.
+        keep : str
+            ``"latest"`` skips obsolete changes when the reader falls behind. ``"all"`` delivers each
+            write as a batch of its own.
+        after : str, optional
+            The token of a batch or feed with the same predicate. The feed continues there, or starts
+            with a snapshot if those changes are no longer available.
+        retain_s : float
+            Seconds for which tokens stay valid, from 1 to a week. The table's changes are recorded for
+            that long after the feed closes.
+
+        Returns
+        -------
+        Feed
+            An iterator of `ChangeBatch` objects.
+
+        Examples
+        --------
+        >>> import crescando
+        >>> with crescando.open() as store:
+        ...     items = store.create_table("items", like={"id": [1], "stock": [0]}, primary_key="id")
+        ...     with items.subscribe("stock < 3") as feed:
+        ...         _ = items.insert([{"id": 1, "stock": 5}, {"id": 2, "stock": 0}]).result()
+        ...         next(feed).is_snapshot, next(feed).upserts.rows()
+        (True, [(2, 0)])
+        """
+        build, values = builder(_select, where, None, None, None, 0, None, "sequential"), copied(params)
+        statement = self._prepare(build)
+
+        def bind(schema: TableSchema) -> Request:
+            request = statement.bind(values).request
+            return request if request.schema == schema else statement.again(values, {schema.name: schema})
+
+        return Feed(self._desk, self.name, bind, keep, after, retain_s)
 
     # Prepared statements.
     def prepare_select(

@@ -122,13 +122,12 @@ class Draft(Desk):
         self.check_usable()
         if any(request.shape.kind is Kind.READ for request in requests):
             raise StatementError(
-                "a transaction can contain writes only; read before it, and put the conditions that must "
-                "still hold in the predicates of its writes"
+                "transaction() can contain writes only; use run_transaction() to read and write"
             )
         first = len(self._requests)
         if first + len(requests) > STEPS_MAX:
             raise StatementError(f"a transaction can contain at most {STEPS_MAX} writes")
-        n_rows = sum(map(_rows_of, [*self._requests, *requests]))
+        n_rows = sum(map(rows_of, [*self._requests, *requests]))
         if n_rows > ROWS_TOGETHER:
             raise StatementError(
                 f"a transaction can insert at most {ROWS_TOGETHER} rows, not {n_rows}; "
@@ -289,7 +288,8 @@ def together(requests: Sequence[Request]) -> Request:
     return Request(first.shape, first.parameters, merge_neighbours(ranges), then=then, schema=first.schema)
 
 
-def _rows_of(request: Request) -> int:
+def rows_of(request: Request) -> int:
+    """Return the number of rows that a request supplies."""
     if type(request.parameters) is Row:
         return 1
     brings = request.shape.kind in (Kind.INSERT, Kind.UPSERT)

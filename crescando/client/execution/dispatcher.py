@@ -33,7 +33,7 @@ from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.slices import stretches
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, Steps
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, TIMEOUT_S_MAX, Steps, block
 from crescando.errors import ClosedError, PluginError, RefusedError, StatementError, UnknownTableError
 from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
@@ -141,6 +141,8 @@ class Desk:
         self._is_closed = False
         self.statements: OrderedDict[Hashable, Any] = OrderedDict()
         """The statement cache. Lookups need no lock; add entries with `remember`."""
+        self.taps: dict[str, Any] = {}
+        """The `feeds.tap.Tap` of each table that has had a subscription."""
 
     @property
     def home(self) -> Desk:
@@ -196,6 +198,8 @@ class Desk:
         """Close the desk; False if it was closed before."""
         with self.lock:
             was_closed, self._is_closed = self._is_closed, True
+        for tap in list(self.taps.values()):
+            tap.close()
         return not was_closed
 
     def schema(self, table: str) -> TableSchema:
@@ -265,6 +269,19 @@ class Desk:
     def hand_out(self, handle: V) -> V:
         """Return a handle to the caller; a transaction also records it."""
         return handle
+
+    def spawn(self, steps: Steps[None], name: str) -> None:
+        """Run steps in the background. They must end when the session closes."""
+
+        def run() -> None:
+            for promise in steps:
+                while not (promise.done() or block(promise, TIMEOUT_S_MAX)):
+                    pass
+
+        threading.Thread(target=run, name=name, daemon=True).start()
+
+    def before_ddl(self, table: str | None) -> None:
+        """Called before a table is created (None), altered or dropped; a transaction may refuse."""
 
     def fetch_tables(self, fetch: Any) -> Any:
         """Run a query's `sql.analytic.extracts.Fetch`: read several tables in one consistent state.

@@ -71,7 +71,7 @@ class _Handle(Generic[T]):
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         self._desk.backend.hurry()
-        return wait(self._steps(), seconds, what=self._name())
+        return wait(self._steps(), seconds, what=self._name(), hurry=self._desk.backend.hurry)
 
     def _block_on(self, flight: Sent, timeout_s: float | None) -> float:
         """Wait for the first attempt of an operation, and return the time left for a second one."""

@@ -46,7 +46,7 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
     return wanted
 
 
-def wait(steps: Steps[T], timeout_s: float, *, what: str) -> T:
+def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], None] | None = None) -> T:
     """Block until the steps are done.
 
     Parameters
@@ -55,6 +55,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str) -> T:
     timeout_s : float
     what : str
         What is waited for, for the message of a passed deadline.
+    hurry : callable, optional
+        Sends what the steps have submitted, which a blocked event loop would otherwise hold back.
 
     Raises
     ------
@@ -67,6 +69,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str) -> T:
             promise = next(steps)
             if promise.done():
                 continue
+            if hurry is not None:
+                hurry()
             now = time.monotonic()
             end = now + timeout_s if end is None else end
             if not block(promise, max(0.0, end - now)) and not promise.done():

@@ -193,6 +193,7 @@ class _Create(Plan):
 
     def run(self, run: Run, params: Params) -> None:
         self.values(params)
+        run.desk.before_ddl(None)
         context = replace(self._context, catalog=run.catalog())
         name, columns, answer = resolve(self._table, tuple(context.catalog)), self._columns, None
         if name in context.catalog:
@@ -244,7 +245,10 @@ class _Drop(Plan):
             x for x in self._tables if not self._may_be_missing or resolve(x, tuple(catalog)) in catalog
         ]
         run.check()
-        for name in dict.fromkeys([find_table(each, catalog).name for each in tables]):
+        names = dict.fromkeys([find_table(each, catalog).name for each in tables])
+        for name in names:
+            run.desk.before_ddl(name)
+        for name in names:
             try:
                 run.wait(run.desk.backend.drop_table(name))
             except (RefusedError, UnknownTableError):

@@ -2,32 +2,37 @@
 
 A statement that is one operation is sent by the caller. For ``sql_nowait``, any other runs in a worker.
 Those that write, or need a fresh catalog, share one queue, and later statements join it until it is empty, so
-that a session reads its own writes.
+that a session reads its own writes. Between BEGIN and its end, statements go to the transaction's desk.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor, wait
 from contextlib import suppress
-from functools import partial
+from dataclasses import dataclass
+from functools import cached_property, partial
 from html import escape
-from typing import Any
+from typing import Any, NoReturn
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
 from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import text_column
 from crescando.client.execution.dispatcher import Catalog, Desk
+from crescando.client.execution.handles import WriteHandle
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
+from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.retry import finish, retrying
+from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import Insert
 from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.plans import Context, Plan
 from crescando.client.sql.running import Run, StatementHandle
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.writes import Change
+from crescando.client.sql.writes import Change, Write
 from crescando.errors import (
     ClosedError,
     DeadlineError,
@@ -38,7 +43,7 @@ from crescando.errors import (
 )
 from crescando.protocol.requests import ReadInterruptedError
 from crescando.protocol.result_block import Piece
-from crescando.schema import DataType
+from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
 LONG = 1 << 15
@@ -86,35 +91,102 @@ class Executor:
 
     def __init__(self, desk: Desk) -> None:
         self._desk = desk
-        self._queue = ThreadPoolExecutor(1, "crescando-sql")
-        self._readers = ThreadPoolExecutor(READERS, "crescando-sql-read")
+        self._begun: TransactionDesk | None = None
         self._queued: dict[Future[Any], Run] = {}
         self._reading: dict[Future[Any], Run] = {}
 
+    @cached_property
+    def _queue(self) -> ThreadPoolExecutor:
+        return ThreadPoolExecutor(1, "crescando-sql")
+
+    @cached_property
+    def _readers(self) -> ThreadPoolExecutor:
+        return ThreadPoolExecutor(READERS, "crescando-sql-read")
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether BEGIN has been executed, and neither COMMIT nor ROLLBACK since."""
+        return self._begun is not None
+
     def run(self, text: str, params: Params, timeout_s: float | None) -> Any:
         """Execute a statement; see `Session.sql`."""
-        self._desk.check_usable()
+        params = _copied(params)
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        run, params = Run(self._desk, seconds), _copied(params)
+        if (control := self._control(text, params, seconds)) is not None:
+            return self._blocking(Run(self._desk, seconds), control)
+        run = Run(self._begun or self._desk, seconds)
+        return self._blocking(run, partial(self._retrying, text, run, lambda plan: plan.run(run, params)))
+
+    def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
+        """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
+        sets, seconds = list(map(_copied, params_list)), checked_timeout(timeout_s, self._desk.timeout_s)
+
+        def in_transaction(desk: Desk) -> int:
+            run = Run(desk, seconds)
+            return int(
+                self._blocking(run, partial(self._retrying, text, run, partial(_write_many, run, sets)))
+            )
+
+        desk = self._begun or self._desk
+        return retrying(desk, in_transaction, seconds) if desk.home is desk else in_transaction(desk)
+
+    def _blocking(self, run: Run, action: Callable[[], Any]) -> Any:
+        run.desk.check_usable()
         try:
-            if self._queued and wait(self._queued.copy(), seconds).not_done:
+            if self._queued and wait(self._queued.copy(), run.left_s).not_done:
                 raise DeadlineError
-            return self._retrying(text, run, lambda plan: plan.run(run, params))
-        except DeadlineError:
+            return action()
+        except DeadlineError as error:
             run.cancel()
+            if error.applied == "no":
+                raise
             raise DeadlineError(
-                f"the statement did not complete within {seconds:g} s and was cancelled; "
+                f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "
                 "a write that was already sent may still take effect"
             ) from None
         except KeyboardInterrupt:
             run.cancel()
             raise
 
+    def _control(self, text: str, params: Params, timeout_s: float) -> Callable[[], None] | None:
+        """If the statement begins or ends a transaction, switch desks and return the remaining work."""
+        verb = control_verb(text)
+        if verb is None:
+            return None
+        if self._desk.home is not self._desk:
+            raise StatementError(
+                f"{verb.upper()} cannot run inside this transaction; end it through its object"
+            )
+        if params:
+            raise StatementError(f"{verb.upper()} takes no parameters")
+        self._desk.check_usable()
+        with self._desk.lock:
+            ended = self._begun
+            if (ended is None) != (verb == "begin"):
+                state = (
+                    "no transaction is open; run BEGIN"
+                    if ended is None
+                    else "a transaction is already open; end it"
+                )
+                raise StatementError(f"cannot {verb.upper()}: {state} first")
+            self._begun = None if ended else TransactionDesk(self._desk, self._desk.timeout_s)
+
+        def complete() -> None:
+            if ended is not None and verb == "commit":
+                finish(ended, ended.commit_steps(), timeout_s)
+            elif ended is not None:
+                ended.rollback()
+
+        return complete
+
     def submit(self, text: str, params: Params) -> Any:
         """Start a statement and return its handle; see `Session.sql_nowait`."""
-        desk = self._desk
+        desk = self._begun or self._desk
         if type(params) is not tuple:
             params = _copied(params)
+        is_cached = isinstance(text, str) and text in desk.statements
+        if not is_cached and (control := self._control(text, params, self._desk.timeout_s)) is not None:
+            return self._defer(self._desk, self._queue, self._queued, lambda _: control())
         if not self._queued and not (isinstance(text, str) and len(text) > LONG):
             catalog = desk.backend.catalog()
             found = self._lookup(text, catalog)
@@ -122,12 +194,18 @@ class Executor:
                 plan = found if isinstance(found, Plan) else self._plan(found, catalog)
                 if plan.is_immediate:
                     return plan.submit(desk, params)
-                if not plan.is_write:
-                    return self._read(text, params)
+                # In a transaction, a query must not see the writes that follow it.
+                if not plan.is_write and desk.home is desk:
+                    return self._read(desk, text, params)
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
-        return self._defer(self._queue, self._queued, text, partial(self._start, text, params))
+        return self._defer(
+            desk,
+            self._queue,
+            self._queued,
+            lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
+        )
 
     def close(self, timeout_s: float) -> None:
         """Wait for the workers, then cancel what is left."""
@@ -178,29 +256,68 @@ class Executor:
         """Hold the queue only until later statements are certain to see this one's changes."""
         run.check()
         if plan.is_immediate:
-            return run.track(plan.submit(self._desk, params))
-        return plan.run(run, params) if plan.is_write else run.track(self._read(text, params))
+            return run.track(plan.submit(run.desk, params))
+        if plan.is_write or run.desk.home is not run.desk:
+            return plan.run(run, params)
+        return run.track(self._read(run.desk, text, params))
 
-    def _read(self, text: str, params: Params) -> StatementHandle:
-        return self._defer(self._readers, self._reading, text, lambda run, plan: plan.run(run, params))
+    def _read(self, desk: Desk, text: str, params: Params) -> StatementHandle:
+        return self._defer(
+            desk,
+            self._readers,
+            self._reading,
+            lambda run: self._retrying(text, run, lambda plan: plan.run(run, params)),
+        )
 
     def _defer(
         self,
+        desk: Desk,
         pool: ThreadPoolExecutor,
         pending: dict[Future[Any], Run],
-        text: str,
-        action: Callable[[Run, Plan], Any],
+        action: Callable[[Run], Any],
     ) -> StatementHandle:
-        self._desk.check_usable()
+        desk.check_usable()
         # As with every handle, a timeout ends the wait and not the statement.
-        run = Run(self._desk, TIMEOUT_S_MAX - 1)
+        run = Run(desk, TIMEOUT_S_MAX - 1)
         try:
-            future = pool.submit(self._retrying, text, run, partial(action, run))
+            future = pool.submit(action, run)
         except RuntimeError:
             raise ClosedError("the session is closed; open a new one") from None
         pending[future] = run
         future.add_done_callback(pending.pop)
-        return StatementHandle(run, future)
+        return desk.hand_out(StatementHandle(run, future))
+
+
+def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
+    if not isinstance(plan, Write) or plan.returning or not plan.is_immediate:
+        raise StatementError(
+            "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
+            "parameters; execute the statement once for each"
+        )
+    if not sets:
+        return 0
+    requests = plan.requests(sets)
+    flights = run.desk.send(requests, [_Many(plan)] * len(requests), requests)
+    return WriteHandle(run.desk, plan.schema, (), flights).result(run.left_s).affected
+
+
+@dataclass(frozen=True, slots=True)
+class _Many:
+    """The `Source` of `_write_many`, whose requests cannot be rebound one by one."""
+
+    plan: Write
+
+    @property
+    def skips_duplicates(self) -> bool:
+        return self.plan.skips_duplicates
+
+    @property
+    def schemas(self) -> Sequence[TableSchema]:
+        return self.plan.schemas
+
+    def rebind(self, inputs: Any, catalog: Catalog, /) -> NoReturn:
+        # `Executor._retrying` plans the statement again.
+        raise StatementError(f"table {self.plan.schema.name!r} has changed; nothing was written, retry")
 
 
 def _may_be_stale(error: StatementError) -> bool:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import Counter
+from collections.abc import Sequence
 from typing import Any
 
 import msgspec
@@ -31,7 +32,14 @@ from crescando.client.transaction import ROWS_TOGETHER, together
 from crescando.engine.expressions.python_values import python_values
 from crescando.engine.statement.shape import Column, Kind
 from crescando.engine.validate import with_names
-from crescando.errors import NotSupportedError, SqlError, StatementError, TypeMismatchError, counted
+from crescando.errors import (
+    NotSupportedError,
+    SqlError,
+    StatementError,
+    TransactionTooLargeError,
+    TypeMismatchError,
+    counted,
+)
 from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType
 from crescando.types import NAMELESS
@@ -75,7 +83,6 @@ class Insert(Write):
         places = {name: place for place, name in enumerate(self._given)}
         self._places = [places.get(column.name) for column in self._columns]
         self._source(WriteScope(context, None, self.subqueries), node)
-        self.is_multi_step = len(self._rows) > 1
         self.is_immediate = len(self._rows) <= ROWS_TOGETHER
         self._bytes_max = context.desk.backend.request_bytes_max
         shape = insert_shape(self._kind, self.schema, self._columns, self.returning)
@@ -188,19 +195,30 @@ class Insert(Write):
             requests = self._update.around(requests, intake, values)
         return requests[0] if len(requests) == 1 else checked_size(together(requests), self._bytes_max)
 
-    def _intake(self, values: Values) -> Intake:
-        answer: Answer | None = None if self._query is None else values[self._query.key]
+    def requests(self, params_list: Sequence[Any]) -> list[Request]:
+        """Return one insert of all rows, if their order allows it."""
+        if self._update is not None or len(params_list) == 1:
+            return super().requests(params_list)
+        sets, now = list(map(self.values, params_list)), current_time()
+        for values in sets:
+            values.setdefault(NOW.key, now)
+        parts = load_requests(
+            self._kind, self.schema, self._intake(*sets), (), self._bytes_max, by_position=True
+        )
+        return [msgspec.structs.replace(each, shape=self._shape) for each in parts]
+
+    def _intake(self, *sets: Values) -> Intake:
+        answer: Answer | None = None if self._query is None else sets[0][self._query.key]
         if answer is not None and len(answer.names) != len(self._given):
             raise SqlError(self._mismatch("each row of the query", len(answer.names)))
-        n_rows = len(self._rows if answer is None else answer)
+        n_rows = len(self._rows) * len(sets) if answer is None else len(answer)
         columns = []
         for column, place in zip(self._columns, self._places, strict=True):
             if place is None:
                 columns.append(null_column(column, n_rows))
             elif answer is None:
-                columns.append(
-                    column_from_list([_cell(row[place], column.type, values) for row in self._rows], column)
-                )
+                cells = [_cell(row[place], column.type, values) for values in sets for row in self._rows]
+                columns.append(column_from_list(cells, column))
             else:
                 columns.append(_converted(answer._columns[place], column))
             is_float_key = column.name == self.schema.partition_key and column.type.is_float
@@ -218,6 +236,11 @@ class Insert(Write):
         is_small = len(self._rows if answer is None else answer) <= ROWS_TOGETHER
         if is_small and (answer is None or 2 * bytes_of_all(answer._columns) <= self._bytes_max):
             return super().run(run, values)
+        if run.desk.home is not run.desk:
+            raise TransactionTooLargeError(
+                f"an INSERT in a transaction can have at most {ROWS_TOGETHER:,} rows or "
+                f"{self._bytes_max >> 21} MiB; insert the rows in parts, or outside the transaction"
+            )
         if self.returning or self._update is not None:
             raise NotSupportedError(
                 f"{'RETURNING' if self.returning else 'this DO UPDATE'} is not supported for more "

@@ -41,10 +41,8 @@ _OTHER_STATEMENTS = {
         "grant", "import", "install", "load", "lock", "pragma", "prepare", "reindex", "reset", "revoke",
         "set", "use", "vacuum",
     ), ""),
-    **dict.fromkeys(
-        ("begin", "start", "commit", "end", "rollback", "savepoint", "release"),
-        "each statement commits by itself",
-    ),
+    **dict.fromkeys(("begin", "start", "commit", "end", "rollback"), "execute it alone, on a session"),
+    **dict.fromkeys(("savepoint", "release"), "a statement that fails in a transaction has no effect"),
     "describe": "use table.schema, or .schema in the shell",
     "show": "use store.tables(), or .tables in the shell",
     "copy": "use crescando load or crescando export",

@@ -51,14 +51,10 @@ class Plan:
         Whether `submit` is available: the statement needs no result before it can be sent.
     is_write : bool
         Whether it changes rows or tables.
-    is_multi_step : bool
-        Whether it reads before it writes or inserts several rows, so that only a transaction around it
-        makes it serializable and all-or-nothing.
     """
 
     is_immediate = False
     is_write = False
-    is_multi_step = False
 
     def __init__(self, context: Context) -> None:
         self.catalog = context.catalog

@@ -20,10 +20,10 @@ _log = logging.getLogger(__name__)
 class Run:
     """One execution of a statement. Any thread may call `cancel`."""
 
-    __slots__ = ("_end_s", "_is_cancelled", "_step", "desk")
+    __slots__ = ("_end_s", "_is_cancelled", "_step", "desk", "timeout_s")
 
     def __init__(self, desk: Desk, timeout_s: float) -> None:
-        self.desk = desk
+        self.desk, self.timeout_s = desk, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._is_cancelled = False
         self._step: Any = None

@@ -196,7 +196,7 @@ class Write(Operation):
         table = node.this.this if node.this and node.this.key == "schema" else node.this
         self.prepare(context, node, table)
         if self.subqueries:
-            self.is_immediate, self.is_multi_step = False, True
+            self.is_immediate = False
         elif node.args.get("with_"):
             raise context.parsed.error(
                 node.args["with_"], "WITH is not supported in a write without a subquery"
@@ -209,6 +209,10 @@ class Write(Operation):
     def request(self, params: Any) -> Request:
         """Return the write's request."""
         raise NotImplementedError
+
+    def requests(self, params_list: Sequence[Any]) -> list[Request]:
+        """Return the requests for several sets of parameters."""
+        return list(map(self.request, params_list))
 
     def target(self, context: Context, node: Node, table: Node) -> None:
         """Resolve the table and the RETURNING clause."""

@@ -1,0 +1,163 @@
+"""A change feed, as applications see it."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Self
+
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.feeds.subscription import ChangeBatch, Subscription
+from crescando.client.feeds.tap import Tap
+from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
+from crescando.errors import DeadlineError, StatementError
+from crescando.protocol.requests import Request
+from crescando.schema import TableSchema
+
+RETAIN_S_MIN, RETAIN_S_MAX = 1.0, 7 * 86_400.0
+
+
+class Feed:
+    """The rows that match a predicate and then their changes, returned by `Table.subscribe`.
+
+    Iterate over it with ``for`` or ``async for``, or call `poll`. It is a context manager for both ``with``
+    and ``async with``; entering waits until the subscription is in effect. Iteration blocks until the next
+    change, also through outages, and ends when the feed is closed.
+    """
+
+    def __init__(
+        self,
+        desk: Desk,
+        table: str,
+        bind: Callable[[TableSchema], Request],
+        keep: str,
+        after: str | None,
+        retain_s: float,
+    ) -> None:
+        desk.check_usable()
+        if desk.home is not desk:
+            raise StatementError("a transaction cannot subscribe; use a table of the session")
+        if keep not in ("latest", "all"):
+            raise StatementError(f"keep must be 'latest' or 'all', not {keep!r}")
+        if not (isinstance(retain_s, (int, float)) and RETAIN_S_MIN <= retain_s <= RETAIN_S_MAX):
+            raise StatementError(f"retain_s must be between 1 and {RETAIN_S_MAX:.0f}, not {retain_s!r}")
+        request = bind(desk.schema(table))
+        with desk.lock:
+            tap: Tap = desk.taps.get(table) or desk.taps.setdefault(table, Tap(desk, table))
+        own = Subscription(bind, request, keep == "all", float(retain_s), tap.lock)
+        own.rename()
+        if after is not None:
+            own.resume(after)
+        self._desk, self._tap, self._own, self._what = desk, tap, own, f"the subscription to table {table!r}"
+        tap.add(own)
+
+    @property
+    def token(self) -> str | None:
+        """A token that resumes after all batches received so far; None before the first.
+
+        Unlike the token of the last batch, it stays fresh while no matching row changes.
+        """
+        return self._own.token()
+
+    def poll(self, timeout_s: float = 0.0) -> ChangeBatch | None:
+        """Return the next batch, or None if there is none within `timeout_s` seconds or the feed is closed.
+
+        Raises
+        ------
+        UnknownTableError, StatementError
+            If the table was dropped, or the predicate no longer fits it.
+        ReadFailedError
+            If the predicate fails on a row, or the snapshot is too large.
+        ClosedError
+            If the session is closed.
+        """
+        with suppress(DeadlineError):
+            return wait(self._next(), checked_timeout(timeout_s, 0.0), what=self._what)
+        return None
+
+    async def poll_async(self, timeout_s: float = 0.0) -> ChangeBatch | None:
+        """Like `poll`, but awaitable."""
+        with suppress(DeadlineError):
+            return await Awaited(
+                wait_async(self._next(), checked_timeout(timeout_s, 0.0), what=self._what.__str__)
+            )
+        return None
+
+    def close(self) -> None:
+        """End the subscription. Any thread may call this; a blocked iteration then ends."""
+        own = self._own
+        with own.lock:
+            own.is_closed, waiters = True, own.woken()
+        for waiter in waiters:
+            waiter.tell()
+        self._tap.wake()
+
+    def _next(self) -> Steps[ChangeBatch | None]:
+        own = self._own
+        self._desk.check_process()
+        while True:
+            with own.lock:
+                if own.is_closed:
+                    return None
+                if (batch := own.pop()) is not None:
+                    return batch
+                if own.error is not None:
+                    raise own.error
+                waiter, needs_snapshot = own.waiter(), not (own.lease or own.is_wanted)
+                own.is_wanted = True
+            if needs_snapshot:
+                self._tap.wake()
+            yield waiter
+
+    def _started(self) -> Steps[Self]:
+        own = self._own
+        try:
+            while True:
+                with own.lock:
+                    if own.is_started or own.is_closed:
+                        return self
+                    if own.error is not None:
+                        raise own.error
+                    waiter = own.waiter()
+                yield waiter
+        except GeneratorExit:
+            own.is_closed = True
+            raise
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> ChangeBatch:
+        while (batch := self.poll(TIMEOUT_S_MAX)) is None:
+            if self._own.is_closed:
+                raise StopIteration
+        return batch
+
+    def __aiter__(self) -> Self:
+        return self
+
+    async def __anext__(self) -> ChangeBatch:
+        while (batch := await self.poll_async(TIMEOUT_S_MAX)) is None:
+            if self._own.is_closed:
+                raise StopAsyncIteration
+        return batch
+
+    def __enter__(self) -> Self:
+        return wait(self._started(), self._desk.timeout_s, what=self._what)
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    async def __aenter__(self) -> Self:
+        return await Awaited(wait_async(self._started(), self._desk.timeout_s, what=self._what.__str__))
+
+    async def __aexit__(self, *_: object) -> None:
+        self.close()
+
+    def __del__(self) -> None:
+        # A finalizer must take no lock; the tap notices within a round.
+        if hasattr(self, "_own"):
+            self._own.is_closed = True
+
+    def __repr__(self) -> str:
+        return f"<feed: {self._what}{', closed' if self._own.is_closed else ''}>"

@@ -1,0 +1,168 @@
+"""Distributes a table's changes to subscriptions, matching those of one predicate shape together."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from functools import cached_property
+from itertools import chain
+
+import numpy as np
+
+from crescando.client.data.columns import take
+from crescando.client.feeds.subscription import Delta, Subscription
+from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Events
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.distinct import factorise
+from crescando.engine.expressions.evaluate import evaluate, matches
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.plan import make_plan
+from crescando.protocol.requests import Block, Piece
+from crescando.schema import TableSchema
+
+PAIRS_MAX = 1 << 20
+"""Pairs of subscription and event that are evaluated at once."""
+
+_Pairs = tuple[I64, I64]
+"""Indices of subscriptions and of events."""
+
+_NONE: I64 = np.zeros(0, np.int64)
+
+
+class _Image:
+    """The rows before or after some events, for the evaluator."""
+
+    def __init__(self, events: Events, side: int, schema: TableSchema) -> None:
+        self.n_rows, self.exists = len(events), events.has(side)
+        self.columns = {each.id: x for each, x in zip(schema.columns, events.image(side), strict=True)}
+        self._values: dict[int, Value] = {}
+
+    def column(self, column_id: int) -> Value:
+        if column_id not in self._values:
+            self._values[column_id] = from_column(self.columns[column_id])
+        return self._values[column_id]
+
+
+class Changes:
+    """The events of one cut."""
+
+    def __init__(self, events: Events, schema: TableSchema, position: int, lease: bytes) -> None:
+        self.events, self.schema, self.position, self.lease = events, schema, position, lease
+        self.before, self.after = _Image(events, HAS_BEFORE, schema), _Image(events, HAS_AFTER, schema)
+        self.row_bytes = 1 + events.n_bytes // (2 * len(events))
+
+    @cached_property
+    def rows(self) -> I64:
+        """A number for each event's primary key."""
+        return self.events.row_numbers(self.schema)
+
+
+class Group:
+    """Subscriptions with the same predicate shape and delivery, indexed by an equality if it has one."""
+
+    def __init__(self, members: Sequence[Subscription]) -> None:
+        self.members = members
+        first = members[0]
+        self._where, self._is_by_write = first.request.shape.where, first.is_by_write
+        parameters = [each.request.parameters for each in members]
+        self._constants = Constants([parameters])
+        self._column, self._index = -1, dict[object, list[int]]()
+        for access in make_plan(first.request.shape, first.schema).accesses if len(members) > 1 else ():
+            (op, given), column = access.comparisons[0], first.schema.column_by_id(access.column)
+            assert column is not None
+            is_exact = column.type.is_integer and given.type.is_integer
+            if op in ("=", "in") and (is_exact or (column.type is given.type and not given.type.is_float)):
+                self._column = column.id
+                for number, values in enumerate(parameters):
+                    for value in dict.fromkeys(values[given.index] if given.many else (values[given.index],)):
+                        self._index.setdefault(value, []).append(number)
+                break
+
+    def match(
+        self, changes: Changes, since: I64
+    ) -> tuple[list[tuple[Subscription, Delta]], list[Subscription]]:
+        """Return each member's changes after its position in `since`, and those that need a snapshot."""
+        events, is_keyed = changes.events, bool(changes.schema.primary_key)
+        upserts, failed = self._matching(changes.after, events, since)
+        removed, _ = self._matching(changes.before, events, since)
+        lost = set(failed.tolist())
+        # After purging, an event's earlier image says nothing about the row that a lagging member holds.
+        lagging, unsure = (since < events.purged.max()).nonzero()[0], (events.purged >= 0).nonzero()[0]
+        if self._is_by_write or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
+            lost.update(lagging.tolist())
+        elif len(lagging) and self._where is not None:
+            who, what = lagging.repeat(len(unsure)), np.tile(unsure, len(lagging))
+            is_unsure = events.purged[what] > since[who]
+            removed = np.append(removed[0], who[is_unsure]), np.append(removed[1], what[is_unsure])
+        who, what = np.append(removed[0], upserts[0]), np.append(removed[1], upserts[1])
+        is_upsert = np.arange(len(who)) >= len(removed[0])
+        order = np.lexsort((is_upsert, what, events.position[what], who))
+        if is_keyed and len(order):
+            order = order[::-1]
+            identity = [who[order], changes.rows[what[order]]]
+            first = factorise([*identity, events.position[what[order]]] if self._is_by_write else identity)[0]
+            order = order[np.sort(first)[::-1]]
+        who, what, is_upsert = who[order], what[order], is_upsert[order]
+        sides = (who[is_upsert], what[is_upsert]), (who[~is_upsert], what[~is_upsert])
+        deltas = self._deltas(changes, *sides, np.unique(who).tolist()) if len(who) else ()
+        return [(self.members[n], x) for n, x in deltas if n not in lost], [
+            self.members[n] for n in sorted(lost)
+        ]
+
+    def _matching(self, image: _Image, events: Events, since: I64) -> tuple[_Pairs, I64]:
+        """Return the pairs whose predicate holds in an image, and the members whose predicate fails."""
+        found, failed = [(_NONE, _NONE)], [_NONE]
+        for who, what in self._candidates(image):
+            is_new = events.position[what] > since[who]
+            who, what = who[is_new], what[is_new]
+            if self._where is not None and len(who):
+                with np.errstate(all="ignore"):
+                    value = evaluate(self._where, Frame(image, self._constants, what, who, Evaluator()))
+                holds, errors = matches(value, len(who))
+                if errors is not None:
+                    failed.append(who[errors != 0])
+                who, what = who[holds], what[holds]
+            found.append((who, what))
+        members, rows = map(np.concatenate, zip(*found, strict=True))
+        return (members, rows), np.concatenate(failed)
+
+    def _candidates(self, image: _Image) -> Iterator[_Pairs]:
+        rows, n = image.exists.nonzero()[0], len(self.members)
+        if self._column >= 0:
+            values, index = take(image.columns[self._column], rows).to_list(), self._index
+            lists = [index.get(value, ()) for value in values]
+            yield np.fromiter(chain.from_iterable(lists), np.int64), rows.repeat(list(map(len, lists)) or 0)
+            return
+        step = max(1, PAIRS_MAX // n)
+        for start in range(0, len(rows), step):
+            some = rows[start : start + step]
+            yield np.arange(n).repeat(len(some)), np.tile(some, n)
+
+    def _deltas(
+        self, changes: Changes, upserts: _Pairs, removed: _Pairs, members: list[int]
+    ) -> Iterator[tuple[int, Delta]]:
+        """Yield each member's slices of two shared blocks."""
+        schema, sides = changes.schema, []
+        for names, image, (who, what) in (
+            (schema.column_names, changes.after, upserts),
+            (schema.primary_key or schema.column_names, changes.before, removed),
+        ):
+            block = Block(names, tuple(take(image.columns[schema.column(name).id], what) for name in names))
+            bounds = who.searchsorted(np.arange(len(self.members) + 1)).tolist()
+            sides.append((block, bounds, changes.events.position[what]))
+        (rows, row_bounds, rows_at), (keys, key_bounds, keys_at) = sides
+        for n in members:
+            new, gone = Piece((), rows, *row_bounds[n : n + 2]), Piece((), keys, *key_bounds[n : n + 2])
+            at = (
+                (rows_at[new.start : new.stop], keys_at[gone.start : gone.stop])
+                if self._is_by_write
+                else None
+            )
+            yield (
+                n,
+                Delta(
+                    changes.position, changes.lease, new, gone, changes.row_bytes * (len(new) + len(gone)), at
+                ),
+            )

@@ -1,0 +1,270 @@
+"""One subscription's position and unread batches. The tap produces them; the application consumes them."""
+
+from __future__ import annotations
+
+import threading
+from collections import Counter, deque
+from collections.abc import Callable
+from dataclasses import dataclass
+from hashlib import blake2b
+
+import msgspec
+import numpy as np
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.columns import take, unite
+from crescando.client.futures.promise import Promise
+from crescando.engine.changes import key_numbers
+from crescando.engine.columns.sort_keys import I64
+from crescando.errors import StatementError
+from crescando.protocol.requests import Piece, Request
+from crescando.schema import TableSchema
+from crescando.types import Position
+
+BUFFER_BYTES = 64 << 20
+"""Unread changes of one subscription, after purging, above which it starts over with a snapshot."""
+
+MERGE_AT = 16
+"""Unread batches that are kept apart before obsolete changes are purged."""
+
+_DELTA_BYTES = 1024
+
+
+class ChangeBatch(msgspec.Struct, frozen=True, gc=False):
+    """One step of a feed. Applying it turns the previous state into the rows at `position`.
+
+    Attributes
+    ----------
+    position : int
+        The state reflects exactly the writes up to this log position.
+    upserts : Answer
+        New and changed rows, with all columns.
+    removed : Answer
+        The keys of rows that were deleted or no longer match; whole rows if the table has no primary key.
+        It may include keys that the reader does not hold.
+    is_snapshot : bool
+        Whether `upserts` replaces the whole previous state.
+    token : str
+        Resumes a feed after this batch: ``table.subscribe(..., after=token)``.
+    """
+
+    position: int
+    upserts: Answer
+    removed: Answer
+    is_snapshot: bool
+    token: str
+
+
+class Delta(msgspec.Struct, frozen=True, gc=False):
+    """Changes up to a position. If they are delivered write by write, `at` has each row's position."""
+
+    position: int
+    lease: bytes
+    upserts: Piece
+    removed: Piece
+    n_bytes: int
+    at: tuple[I64, I64] | None = None
+
+
+@dataclass(eq=False, slots=True)
+class Subscription:
+    """What a feed and its tap share, guarded by `lock`.
+
+    Attributes
+    ----------
+    bind : callable
+        Returns the read of the snapshot for a schema.
+    position, lease
+        The changes up to here are queued. Without a lease, a snapshot is needed.
+    is_wanted : bool
+        Whether the application is ready for a snapshot.
+    """
+
+    bind: Callable[[TableSchema], Request]
+    request: Request
+    keeps_all: bool
+    retain_s: float
+    lock: threading.Lock
+    position: int = -1
+    lease: bytes = b""
+    is_wanted: bool = True
+    is_started: bool = False
+    is_closed: bool = False
+    error: Exception | None = None
+    _name: str = ""
+    _first: ChangeBatch | None = None
+    _deltas: deque[Delta] | None = None
+    _n_bytes: int = 0
+    _token: str | None = None
+    _waiter: Promise[None] | None = None
+
+    @property
+    def schema(self) -> TableSchema:
+        """The schema that the predicate is bound to."""
+        assert self.request.schema is not None
+        return self.request.schema
+
+    @property
+    def is_by_write(self) -> bool:
+        """Whether each write is a batch of its own, so that nothing is purged."""
+        return self.keeps_all or not self.schema.primary_key
+
+    def rename(self) -> None:
+        """Derive the part of tokens that identifies the table, its schema and the predicate."""
+        described = self.request.shape.encode() + msgspec.msgpack.encode(self.request.parameters)
+        self._name = blake2b(described, digest_size=8).hexdigest()
+
+    def resume(self, token: str) -> None:
+        """Continue after a token. One of another table, schema or predicate leads to a snapshot."""
+        try:
+            name, lease, position = token.split(":")
+            resumed = int(position), bytes.fromhex(lease)
+            if not (0 <= resumed[0] < 1 << 63 and 0 < len(resumed[1]) <= 16):
+                raise ValueError
+        except (AttributeError, TypeError, ValueError):
+            raise StatementError(f"after must be the token of a batch or a feed, not {token!r:.80}") from None
+        if name == self._name:
+            (self.position, self.lease), self._token = resumed, token
+
+    def token(self) -> str | None:
+        """Return the token for everything that the application has received."""
+        with self.lock:
+            is_current = self.lease and self._first is None and not self._deltas
+            return self._token_at(self.lease, self.position) if is_current else self._token
+
+    def _token_at(self, lease: bytes, position: int) -> str:
+        return f"{self._name}:{lease.hex()}:{position}"
+
+    # The tap's side; it holds the lock, and calls `tell` afterwards on the promises that these return.
+
+    def start(self, snapshot: Answer, lease: bytes) -> None:
+        """Replace everything unread by a snapshot."""
+        self.position, self.lease, self.is_started = snapshot.position, lease, True
+        names = self.schema.primary_key or snapshot.names
+        nothing = np.zeros(0, np.int64)
+        none = [take(snapshot._columns[snapshot.names.index(name)], nothing) for name in names]
+        removed, token = Answer.of(snapshot.position, names, none), self._token_at(lease, snapshot.position)
+        self._first = ChangeBatch(snapshot.position, snapshot, removed, True, token)
+        self._deltas, self._n_bytes = None, 0
+
+    def push(self, delta: Delta) -> None:
+        """Queue changes."""
+        deltas = self._deltas = self._deltas or deque()
+        deltas.append(delta)
+        self._n_bytes += delta.n_bytes + _DELTA_BYTES
+        if (
+            not self.is_by_write
+            and len(deltas) > 1
+            and (len(deltas) > MERGE_AT or self._n_bytes > BUFFER_BYTES)
+        ):
+            self._merge()
+        if self._n_bytes > BUFFER_BYTES and self._waiter is None:
+            self._first = self._deltas = None
+            self.lose()
+
+    def lose(self) -> None:
+        """Continue with a snapshot, once the application has read what is queued."""
+        self.lease, self.is_wanted = b"", self._waiter is not None or not self.is_started
+
+    def woken(self) -> list[Promise[None]]:
+        """Return the waiter, if any, which the caller must `tell`."""
+        waiter, self._waiter = self._waiter, None
+        if waiter is None:
+            return []
+        waiter.keep(None)
+        return [waiter]
+
+    # The application's side; it holds the lock.
+
+    def waiter(self) -> Promise[None]:
+        """Return a promise that is kept at the next batch, error or close."""
+        self._waiter = self._waiter or Promise()
+        return self._waiter
+
+    def pop(self) -> ChangeBatch | None:
+        """Return the next batch, if there is one."""
+        batch, self._first = self._first, None
+        while batch is None and self._deltas:
+            batch = self._pop_write() if self._deltas[0].at else self._pop_all()
+        if batch is not None:
+            self._token = batch.token
+        return batch
+
+    def _pop_all(self) -> ChangeBatch:
+        assert self._deltas
+        if len(self._deltas) > 1:
+            self._merge()
+        delta, self._n_bytes = self._deltas.pop(), 0
+        return self._batch(delta, delta.position, delta.upserts, delta.removed)
+
+    def _pop_write(self) -> ChangeBatch | None:
+        assert self._deltas
+        delta = self._deltas.popleft()
+        assert delta.at is not None
+        position = min(each.item(0) for each in delta.at if len(each))
+        heads, tails, rest = [], [], []
+        for piece, at in zip((delta.upserts, delta.removed), delta.at, strict=True):
+            n = int(at.searchsorted(position, "right"))
+            heads.append(Piece((), piece.block, piece.start, piece.start + n))
+            tails.append(Piece((), piece.block, piece.start + n, piece.stop))
+            rest.append(at[n:])
+        if any(map(len, rest)):
+            self._deltas.appendleft(
+                Delta(delta.position, delta.lease, tails[0], tails[1], delta.n_bytes, (rest[0], rest[1]))
+            )
+        else:
+            self._n_bytes -= delta.n_bytes + _DELTA_BYTES
+        if not self.schema.primary_key and all(map(len, heads)):
+            heads = _cancelled(*heads)
+        return self._batch(delta, position, *heads) if any(map(len, heads)) else None
+
+    def _batch(self, delta: Delta, position: int, upserts: Piece, removed: Piece) -> ChangeBatch:
+        at = Position(position)
+        return ChangeBatch(
+            at, Answer(at, at, upserts), Answer(at, at, removed), False, self._token_at(delta.lease, at)
+        )
+
+    def _merge(self) -> None:
+        """Keep only the last change of each key."""
+        assert self._deltas
+        deltas, last = list(self._deltas), self._deltas[-1]
+        upserts = tuple(map(unite, zip(*[each.upserts.columns for each in deltas], strict=True)))
+        removed = tuple(map(unite, zip(*[each.removed.columns for each in deltas], strict=True)))
+        keys = [upserts[last.upserts.names.index(name)] for name in last.removed.names]
+        numbers = key_numbers(list(map(unite, zip(keys, removed, strict=True))))
+        lengths = [len(each.upserts) for each in deltas] + [len(each.removed) for each in deltas]
+        age = np.repeat(np.tile(np.arange(len(deltas)), 2), lengths)
+        newest = np.zeros(len(numbers), np.int64)
+        np.maximum.at(newest, numbers, age)
+        is_kept, n = age == newest[numbers], len(upserts[0])
+        pieces = [
+            Piece.of((), names, tuple(take(column, mask.nonzero()[0]) for column in columns))
+            for names, columns, mask in (
+                (last.upserts.names, upserts, is_kept[:n]),
+                (last.removed.names, removed, is_kept[n:]),
+            )
+        ]
+        n_bytes = sum(x.values.nbytes + x.texts.n_bytes for piece in pieces for x in piece.columns)
+        self._deltas, self._n_bytes = (
+            deque([Delta(last.position, last.lease, pieces[0], pieces[1], n_bytes)]),
+            n_bytes,
+        )
+
+
+def _cancelled(upserts: Piece, removed: Piece) -> list[Piece]:
+    """Drop the keyless rows that one write both adds and removes, so that their order does not matter."""
+    pieces = upserts, removed
+    rows = key_numbers(list(map(unite, zip(upserts.columns, removed.columns, strict=True)))).tolist()
+    sides = rows[: len(upserts)], rows[len(upserts) :]
+    found = []
+    for piece, own, other in zip(pieces, sides, sides[::-1], strict=True):
+        surplus = Counter(other)
+        kept = []
+        for place, row in enumerate(own):
+            surplus[row] -= 1
+            if surplus[row] < 0:
+                kept.append(place)
+        found.append(
+            Piece.of((), piece.names, tuple(take(x, np.array(kept, np.int64)) for x in piece.columns))
+        )
+    return found

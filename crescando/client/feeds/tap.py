@@ -1,0 +1,256 @@
+"""Fetches the changes of one table once for all subscriptions of a session.
+
+It keeps fetching while readers are slow, since their buffers can be purged exactly. The storage processes
+keep only a bounded history, which covers interruptions.
+"""
+
+from __future__ import annotations
+
+import threading
+import time
+from collections.abc import Iterable, Sequence
+from functools import partial
+
+import numpy as np
+
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.merge import rows_answer
+from crescando.client.feeds.matching import Changes, Group
+from crescando.client.feeds.subscription import Subscription
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
+from crescando.engine.changes import Events
+from crescando.engine.statement.shape import Kind, Shape
+from crescando.errors import (
+    ClosedError,
+    OperationError,
+    ReadFailedError,
+    StatementError,
+    UnknownTableError,
+)
+from crescando.protocol.feeds import Cut, encode_cut
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
+from crescando.schema import TableSchema
+from crescando.types import FULL_RING
+
+POLL_S = 1.0
+"""The interval between cuts without a signal, which a failure or a move may have lost."""
+
+REST_SHARE = 3.0
+"""After a cut, the tap rests for a multiple of the time it took, so that busy tables yield larger batches."""
+
+RETRY_S = 0.1
+
+_EARLY_S = 0.001
+
+_SNAPSHOT = rows_answer()
+
+
+class Tap:
+    """The subscriptions of one session to one table. `Desk.spawn` runs `steps` until the last one closes."""
+
+    def __init__(self, desk: Desk, table: str) -> None:
+        self.lock = threading.Lock()
+        self._desk, self._table = desk, table
+        self._members: dict[Subscription, None] = {}
+        self._groups: list[Group] | None = None
+        self._joining: list[Subscription] = []
+        self._is_running = self._is_woken = False
+        self._alarm: Promise[None] = Promise()
+        self._lease, self._renew_at_s, self._terms = b"", 0.0, (0.0, False)
+        self._table_id = -1
+
+    # Any thread.
+
+    def add(self, subscription: Subscription) -> None:
+        """Serve a subscription until it is closed."""
+        with self.lock:
+            self._members[subscription], self._groups = None, None
+            self._joining.append(subscription)
+            was_running, self._is_running = self._is_running, True
+        if was_running:
+            self._alarm.set_result(None)
+        else:
+            self._desk.spawn(self.steps(), f"crescando-feed-{self._table}")
+
+    def wake(self) -> None:
+        """Serve all members as soon as the tap has rested."""
+        self._is_woken = True
+        self._alarm.set_result(None)
+
+    def close(self) -> None:
+        """End all subscriptions, because the session is closed."""
+        self._fail(list(self._members), ClosedError("the session is closed; subscribe on a new one"))
+        self.wake()
+
+    def _fail(self, members: Iterable[Subscription], error: Exception) -> None:
+        with self.lock:
+            for each in (members := list(members)):
+                each.error = each.error or error
+        self._notify(members)
+
+    def _notify(self, members: Iterable[Subscription]) -> None:
+        with self.lock:
+            waiters = [waiter for each in members for waiter in each.woken()]
+        for waiter in waiters:
+            waiter.tell()
+
+    # The tap's own thread.
+
+    def steps(self) -> Steps[None]:
+        """Serve the subscriptions. New ones get rounds of their own, whose cost ignores the others."""
+        rested_s = poll_s = 0.0
+        while True:
+            alarm = self._alarm = Promise()
+            left_s = (rested_s if self._is_woken else poll_s) - time.monotonic()
+            with self.lock:
+                members, self._joining = self._joining, []
+            if is_full := left_s <= _EARLY_S or self._desk.is_closed:
+                self._is_woken = False
+                if not (members := self._open_members()):
+                    return
+            try:
+                if not members:
+                    self._desk.backend.call_later(left_s, partial(alarm.set_result, None))
+                    yield alarm
+                    continue
+                try:
+                    rest_s = yield from self._round(members, is_full)
+                except (SchemaChanged, OperationError):
+                    rest_s, is_full, self._is_woken = RETRY_S, True, True
+                    yield self._desk.backend.refresh_catalog()
+                if is_full:
+                    rested_s = time.monotonic() + min(rest_s, POLL_S)
+                    poll_s = rested_s + min(POLL_S, self._terms[0] / 4)
+            except Exception as error:  # noqa: BLE001  # The readers receive it.
+                self._fail(members, error)
+                self._is_woken, rested_s = True, 0.0
+
+    def _open_members(self) -> list[Subscription]:
+        with self.lock:
+            members = [each for each in self._members if not (each.is_closed or each.error)]
+            if len(members) < len(self._members):
+                self._members, self._groups = dict.fromkeys(members), None
+            if not members:
+                self._is_running = False
+                self._desk.backend.on_change.pop(self._table_id, None)
+            return members
+
+    def _round(self, members: list[Subscription], is_full: bool) -> Steps[float]:
+        """Serve every member once; return how long to rest."""
+        catalog = self._desk.backend.catalog()
+        if (schema := catalog.get(self._table)) is None:
+            raise UnknownTableError(self._table, tuple(catalog))
+        yield from self._renew(schema, members, is_full)
+        self._rebind([each for each in members if each.request.schema is not schema], schema)
+        yield from self._snapshots([x for x in members if x.is_wanted and not (x.lease or x.error)])
+        # A token that is too old must not cost established members their position.
+        by_lease: dict[tuple[bytes, bool], list[Subscription]] = {}
+        for each in members:
+            if each.lease and (is_full or not each.is_started):
+                by_lease.setdefault((each.lease, each.is_started), []).append(each)
+        worked_s = 0.0
+        for some in by_lease.values():
+            worked_s += yield from self._cut(schema, some)
+        return REST_SHARE * worked_s
+
+    def _renew(self, schema: TableSchema, members: list[Subscription], is_full: bool) -> Steps[None]:
+        terms = max(each.retain_s for each in members), any(each.keeps_all for each in members)
+        if not is_full:
+            terms = max(terms[0], self._terms[0]), terms[1] or self._terms[1]
+        now_s, backend = time.monotonic(), self._desk.backend
+        if now_s < self._renew_at_s and (terms, schema.id) == (self._terms, self._table_id):
+            return
+        backend.on_change.pop(self._table_id, None)
+        backend.on_change[schema.id], self._table_id = self.wake, schema.id
+        lease, self._renew_at_s = self._desk.nonce(), 0.0
+        # A token issued just before the next renewal must still last for retain_s.
+        yield (followed := backend.follow(schema.id, lease, 1.5 * terms[0], terms[1]))
+        followed.result()
+        self._lease, self._renew_at_s, self._terms = lease, now_s + terms[0] / 2, terms
+
+    def _rebind(self, members: list[Subscription], schema: TableSchema) -> None:
+        for each in members:
+            if each.schema == schema:
+                continue
+            with self.lock:
+                each.lose()
+            if not each.is_wanted:
+                continue  # Its unread batches still have the old schema.
+            try:
+                each.request, self._groups = each.bind(schema), None
+                each.rename()
+            except StatementError as error:
+                self._fail([each], error)
+
+    def _snapshots(self, members: list[Subscription]) -> Steps[None]:
+        if not members:
+            return
+        sent = [Pending() for _ in members]
+        self._desk.backend.submit_batch([each.request for each in members], sent)
+        for each, pending in zip(members, sent, strict=True):
+            yield pending
+            try:
+                snapshot = _SNAPSHOT(pending.result())
+            except ReadFailedError as error:
+                self._fail([each], error)
+                continue
+            with self.lock:
+                each.start(snapshot, self._lease)
+            self._notify([each])
+
+    def _cut(self, schema: TableSchema, members: list[Subscription]) -> Steps[float]:
+        """Advance members that share a lease; return the time spent on their changes."""
+        cut = encode_cut(Cut(schema.version, members[0].lease, min(each.position for each in members)))
+        request = Request(
+            Shape(Kind.READ, schema.id, schema.version), (), (FULL_RING,), order=cut, schema=schema
+        )
+        self._desk.backend.submit_batch([request], [pending := Pending()])
+        yield pending
+        try:
+            outcome: ReadOutcome = pending.result()
+        except SchemaChanged:
+            self._renew_at_s = 0.0
+            with self.lock:
+                for each in members:
+                    each.lose()
+            raise
+        began_s = time.monotonic()
+        parts = [Events(piece.columns) for piece in outcome.pieces if len(piece)]
+        self._distribute(Events.join(parts) if parts else None, schema, outcome.position, members)
+        return time.monotonic() - began_s
+
+    def _distribute(
+        self, events: Events | None, schema: TableSchema, position: int, members: Sequence[Subscription]
+    ) -> None:
+        deltas, lost = [], []
+        if events is not None:
+            changes, served = Changes(events, schema, position, self._lease), set(members)
+            for group in self._grouped():
+                since = np.array([each.position if each in served else position for each in group.members])
+                if since.min() < position:
+                    found, failed = group.match(changes, since)
+                    deltas += found
+                    lost += failed
+        with self.lock:
+            resumed = [each for each in members if not each.is_started]
+            for each in lost:
+                each.lose()
+            for each in members:
+                if each.lease:
+                    each.position, each.lease, each.is_started = position, self._lease, True
+            for each, delta in deltas:
+                each.push(delta)
+        self._notify([*resumed, *(each for each, _ in deltas)])
+        if lost:
+            self.wake()
+
+    def _grouped(self) -> list[Group]:
+        with self.lock:
+            if self._groups is None:
+                alike: dict[tuple[Shape, bool], list[Subscription]] = {}
+                for each in self._members:
+                    alike.setdefault((each.request.shape, each.is_by_write), []).append(each)
+                self._groups = list(map(Group, alike.values()))
+            return self._groups

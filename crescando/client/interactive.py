@@ -1,0 +1,106 @@
+"""Serializable transactions, as applications see them."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from types import TracebackType
+from typing import TYPE_CHECKING, Any, Self
+
+from crescando.client.binder.template import Params
+from crescando.client.serializable.desk import TransactionDesk
+from crescando.client.serializable.retry import finish, finish_async
+from crescando.client.table import Table
+from crescando.errors import StatementError
+
+if TYPE_CHECKING:
+    from crescando.client.sql.executor import Executor
+
+
+class SerializableTransaction:
+    """Reads and writes that commit together or not at all; see `Session.run_transaction` and `Session.begin`.
+
+    Statements see the transaction's earlier writes, which stay in the client until the commit. A statement
+    that fails on its input or on a row has no effect. If the error of a write is never read, the commit
+    raises it. A ``with`` or ``async with`` block commits, or rolls back after an exception.
+    """
+
+    def __init__(self, desk: TransactionDesk, find: Callable[[str], Table]) -> None:
+        self._desk, self._find = desk, find
+        self._executor: Executor | None = None
+
+    def table(self, name: str) -> Table:
+        """Return a table whose reads and writes belong to this transaction."""
+        self._find(name)
+        return Table(self._desk, name)
+
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
+        """Execute a statement in this transaction; see `Session.sql`."""
+        return self._sql().run(text, params, timeout_s)
+
+    def sql_nowait(self, text: str, params: Params = ()) -> Any:
+        """Like `sql`, but return a handle that can be awaited."""
+        return self._sql().submit(text, params)
+
+    def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
+        """Execute a write once per set of parameters, as one statement; return the rows affected."""
+        return self._sql().run_many(text, params_list, timeout_s)
+
+    def _sql(self) -> Executor:
+        if self._executor is None:
+            from crescando.client.sql.executor import Executor
+
+            self._executor = Executor(self._desk)
+        return self._executor
+
+    def commit(self) -> int | None:
+        """Commit, and return the log position, or None if nothing was written.
+
+        The transaction ends even if this raises.
+
+        Raises
+        ------
+        ConflictError
+            If rows that it read, or its tables, have changed. Nothing was written; run it again.
+        TransactionTooLargeError
+            If it exceeds a limit. Nothing was written.
+        OperationError
+            For other failures. If ``applied`` is ``"unknown"``, it may have committed.
+        """
+        return finish(self._owned(), self._desk.commit_steps(), self._desk.timeout_s)
+
+    async def commit_async(self) -> int | None:
+        """Like `commit`, but awaitable."""
+        return await finish_async(self._owned(), self._desk.commit_steps(), self._desk.timeout_s)
+
+    def rollback(self) -> None:
+        """Discard the transaction. After its end, this has no effect."""
+        self._owned().rollback()
+
+    def _owned(self) -> TransactionDesk:
+        if self._desk.is_retried:
+            raise StatementError("run_transaction ends its transaction itself; return to commit, or raise")
+        return self._desk
+
+    def __enter__(self) -> Self:
+        self._owned().check_usable()
+        return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None and not self._desk.is_ended:
+            self.commit()
+        self.rollback()
+
+    async def __aenter__(self) -> Self:
+        return self.__enter__()
+
+    async def __aexit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        if error is None and not self._desk.is_ended:
+            await self.commit_async()
+        self.rollback()
+
+    def __repr__(self) -> str:
+        return f"<serializable transaction, {'ended' if self._desk.is_ended else 'open'}>"

@@ -1,0 +1,92 @@
+"""Validates a transaction's reads at one log position, and applies its writes there."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Sequence
+from itertools import chain
+
+from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.overlay import Overlay
+from crescando.client.serializable.reads import TRIES, Read, Sender, are_consecutive, digest_of
+from crescando.engine.expressions.row_hash import WORD
+from crescando.engine.statement.shape import STEPS_MAX
+from crescando.errors import (
+    ConflictError,
+    CountUnknownError,
+    InvariantError,
+    OperationError,
+    ReadFailedError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.commits import CHANGED, Certificate, encode_certificate
+from crescando.protocol.requests import Request, Step, WriteOutcome
+from crescando.scopes import merged
+
+
+def _reads(overlays: Sequence[Overlay]) -> Steps[list[Read]]:
+    for overlay in overlays:
+        yield from overlay.compact_reads()
+    return [read for overlay in overlays for read in overlay.reads.done]
+
+
+def validate(sender: Sender, overlays: Sequence[Overlay]) -> Steps[bool]:
+    """Check the reads of a transaction without writes; False if they found no common position."""
+    positions = [read.position for overlay in overlays for read in overlay.reads.done]
+    if not positions or are_consecutive(positions):
+        return True
+    reads = yield from _reads(overlays)
+    for _ in range(TRIES):
+        sent = sender.send([read.check for read in reads])
+        yield from sent
+        try:
+            outcomes = [each.result() for each in sent]
+        except ReadFailedError:
+            raise ConflictError(CHANGED) from None
+        if list(map(digest_of, outcomes)) != [read.digest for read in reads]:
+            raise ConflictError(CHANGED)
+        if are_consecutive([each.position for each in outcomes]):
+            return True
+    return False
+
+
+def commit(
+    sender: Sender, overlays: Sequence[Overlay], writes: list[Request], on_sent: Callable[[], None]
+) -> Steps[int]:
+    """Submit the commit and return its position. Without writes, it only validates."""
+    reads = yield from _reads(overlays)
+    steps = [*(read.check for read in reads), *(writes or [overlays[0].layout.no_write()])]
+    _check_size(steps, sender.home.backend.request_bytes_max)
+    ranges = tuple([each.ranges for each in steps])
+    request = Request(
+        steps[len(reads)].shape,
+        (),
+        merged(chain.from_iterable(ranges)),
+        then=tuple([Step(each.shape, each.parameters, each.schema) for each in steps]),
+        order=encode_certificate(Certificate(sum(read.digest for read in reads) & WORD, ranges)),
+    )
+    (pending,) = sender.send([request])
+    on_sent()
+    yield pending
+    try:
+        outcome: WriteOutcome = pending.result()
+    except CountUnknownError as error:
+        # For an ordinary write, being in the log would mean that it took effect.
+        raise OperationError(f"it is unknown whether the transaction committed: {error}") from None
+    if any(count.rejected for count in outcome.counts):
+        raise InvariantError(f"the transaction at position {outcome.position} committed but rejected rows")
+    return outcome.position
+
+
+def _check_size(steps: Sequence[Request], bytes_max: int) -> None:
+    if len(steps) >= STEPS_MAX:
+        raise TransactionTooLargeError(
+            f"a transaction can have at most {STEPS_MAX - 1:,} statements that do not address rows by "
+            f"primary key, not {len(steps):,}; nothing was written: combine them, or split the transaction"
+        )
+    n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
+    if n_bytes > bytes_max:
+        raise TransactionTooLargeError(
+            f"the transaction would be {n_bytes / 2**20:,.0f} MiB, above the limit of {bytes_max >> 20} MiB; "
+            "nothing was written: split it, or use begin_load()"
+        )

@@ -1,0 +1,377 @@
+"""The state of one serializable transaction: its queue of statements, and its commit.
+
+Statements run one at a time, in submission order, in whichever thread or task waits for one of them. The
+store's own thread therefore never evaluates a row for a transaction.
+"""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass
+from itertools import chain
+from typing import Any, TypeVar
+
+from msgspec.structs import replace
+
+from crescando.client.execution.backend import Flight
+from crescando.client.execution.dispatcher import Desk, Source
+from crescando.client.execution.handles import ReadHandle, WriteHandle
+from crescando.client.execution.merge import Resent
+from crescando.client.execution.unread import UnreadWrites, Write
+from crescando.client.futures.promise import Waitable
+from crescando.client.futures.waiting import Steps, wait
+from crescando.client.serializable.commit import commit, validate
+from crescando.client.serializable.layout import Layout
+from crescando.client.serializable.overlay import KeyedOverlay, KeylessOverlay, Overlay
+from crescando.client.serializable.reads import Reads, Sender
+from crescando.engine.statement.shape import Kind
+from crescando.errors import (
+    ConflictError,
+    DeadlineError,
+    ReadCancelledError,
+    ReadFailedError,
+    ReadLostError,
+    RefusedError,
+    RowsRejectedError,
+    StatementError,
+    TransactionTooLargeError,
+)
+from crescando.protocol.requests import Request, SchemaChanged, WriteOutcome
+from crescando.schema import TableSchema
+
+V = TypeVar("V")
+
+_ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
+
+_RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+"""Errors after which the transaction continues without the statement."""
+
+
+@dataclass(slots=True, eq=False)
+class _Statement:
+    steps: Steps[list[Any]]
+    is_write: bool
+    outcomes: list[Any] | None = None
+    error: Exception | None = None
+    is_seen: bool = False
+    """Whether the caller has received the error."""
+
+    @property
+    def is_done(self) -> bool:
+        return self.outcomes is not None or self.error is not None
+
+
+class _Flight:
+    """One request of a statement. It also stands in for `Sent`, whose fast paths it never takes."""
+
+    __slots__ = ("_desk", "_index", "_statement")
+
+    number = 0
+    _value = None
+
+    def __init__(self, desk: TransactionDesk, statement: _Statement, index: int) -> None:
+        self._desk, self._statement, self._index = desk, statement, index
+
+    def done(self) -> bool:
+        return True
+
+    def cancel(self) -> None:
+        """Do nothing; later statements may depend on the read, and a rollback cancels it."""
+
+    def taken(self) -> Any:
+        outcomes = self._statement.outcomes
+        return None if outcomes is None else outcomes[self._index]
+
+    def is_done(self) -> bool:
+        self._desk.advance()
+        return self._statement.is_done
+
+    def outcome_steps(self) -> Steps[Any]:
+        statement = self._statement
+        while not statement.is_done:
+            if (awaited := self._desk.advance()) is not None and not statement.is_done:
+                yield awaited
+        if statement.error is not None:
+            statement.is_seen = True
+            raise statement.error
+        return self.taken()
+
+    def stable_steps(self) -> Steps[None]:
+        yield from self.outcome_steps()
+
+
+class _Unlogged(UnreadWrites):
+    def discard(self, write: Write) -> None:
+        """Do nothing: the commit raises unread errors."""
+
+
+class TransactionDesk(Desk):
+    """A desk that records reads and buffers writes.
+
+    Parameters
+    ----------
+    home : Desk
+        The session's desk.
+    timeout_s : float
+        The default timeout of statements.
+    left_s : callable, optional
+        Set for one attempt of a retried function. It raises `DeadlineError` once the time is over.
+    """
+
+    def __init__(self, home: Desk, timeout_s: float, left_s: Callable[[], float] | None = None) -> None:
+        super().__init__(home.backend, timeout_s)
+        self.statements, self.unread = home.statements, _Unlogged(home.backend)
+        self.is_retried = left_s is not None
+        self._home, self._left_s = home, left_s
+        self._sender = Sender(home)
+        self._overlays: dict[str, Overlay] = {}
+        self._queue: deque[_Statement] = deque()
+        self._awaited: Waitable | None = None
+        self._failed: list[_Statement] = []
+        self._deferred: list[Any] = []
+        self._doom: Exception | None = None
+        self._is_ended = self._is_sent = False
+
+    @property
+    def home(self) -> Desk:
+        """The session's desk."""
+        return self._home
+
+    @property
+    def is_ended(self) -> bool:
+        """Whether the transaction has been committed or rolled back."""
+        return self._is_ended
+
+    def check_usable(self) -> None:
+        """Refuse statements after the end, the deadline or an error that requires a rollback."""
+        self._home.check_usable()
+        if self._is_ended:
+            raise StatementError("the transaction has ended; begin another one")
+        if self._doom is not None:
+            raise self._doom
+        if self._left_s is not None:
+            self._left_s()
+
+    def before_ddl(self, table: str | None) -> None:
+        """Allow DDL, which takes effect at once, unless it would invalidate this transaction's work."""
+        if self.is_retried:
+            raise StatementError("DDL cannot be rolled back or retried; run it outside run_transaction")
+        if table not in self._overlays:
+            return
+        wait(self._drain(), self.timeout_s, what="the transaction", hurry=self.backend.hurry)
+        if any(each.log for each in self._overlays.values()):
+            raise StatementError(
+                f"table {table!r} cannot be altered or dropped by a transaction that has used it and has "
+                "uncommitted writes; commit or roll back first"
+            )
+        wait(self._finish(has_writes=False), self.timeout_s, what="the transaction", hurry=self.backend.hurry)
+        self._overlays.clear()
+
+    def fetch_tables(self, fetch: Any) -> Any:
+        """Read a query's tables through this transaction."""
+        return fetch.by_reads(self)
+
+    def hand_out(self, handle: V) -> V:
+        """Record SQL statements that run in workers, for which the commit must wait."""
+        if not isinstance(handle, (ReadHandle, WriteHandle)):
+            self._deferred.append(handle)
+        return handle
+
+    # Statements.
+
+    def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
+        """Queue one statement."""
+        return self.send((request,), (source,), (inputs,))[0]
+
+    def send(
+        self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
+    ) -> list[Flight]:
+        """Queue requests on one table as a statement that takes effect entirely or not at all."""
+        self.check_usable()
+        parts = list(map(_parts, requests))
+        with self.lock:
+            steps = self._execute(self._prepared(parts), parts, sources, inputs)
+            self._queue.append(statement := _Statement(steps, parts[0][0].shape.kind is not Kind.READ))
+        self.advance()
+        return [_Flight(self, statement, index) for index in range(len(parts))]
+
+    def _prepared(self, parts: list[list[Request]]) -> Overlay:
+        """Return the table's overlay, with the statement's lookups started."""
+        schema = parts[0][0].schema
+        assert schema is not None
+        overlay = self._overlays.get(schema.name)
+        if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
+            if overlay is not None and overlay.is_used:
+                self._doom = ConflictError(_ALTERED)
+                raise self._doom
+            kind = KeyedOverlay if schema.primary_key else KeylessOverlay
+            overlay = self._overlays[schema.name] = kind(self._layout(schema), Reads(self._sender))
+        overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
+        return overlay
+
+    def _layout(self, schema: TableSchema) -> Layout:
+        layout: Layout | None = self.statements.get(("layout", id(schema)))
+        if layout is None:
+            self.remember(("layout", id(schema)), layout := Layout(schema))
+        return layout
+
+    def _execute(
+        self, overlay: Overlay, parts: list[list[Request]], sources: Sequence[Source], inputs: Sequence[Any]
+    ) -> Steps[list[Any]]:
+        schema = overlay.layout.schema
+        try:
+            if self._overlays.get(schema.name) is not overlay:
+                raise SchemaChanged
+            return (yield from _outcomes(overlay, parts, sources[0]))
+        except (SchemaChanged, RefusedError) as error:
+            yield (refreshed := self.backend.refresh_catalog())
+            if isinstance(error, RefusedError) and refreshed.result().get(schema.name) == schema:
+                raise
+            if overlay.is_used:
+                raise ConflictError(_ALTERED) from None
+        # The session's catalog was merely out of date.
+        rebound = [
+            source.rebind(each, refreshed.result()) for source, each in zip(sources, inputs, strict=True)
+        ]
+        parts = [_parts(request) for request, _ in rebound]
+        outcomes = yield from _outcomes(self._prepared(parts), parts, sources[0])
+        return [Resent(x, finish) if finish else x for x, (_, finish) in zip(outcomes, rebound, strict=True)]
+
+    def advance(self) -> Waitable | None:
+        """Run queued statements until one must wait; return what it waits for."""
+        with self.lock:
+            while self._queue:
+                if self._awaited is not None and not self._awaited.done():
+                    return self._awaited
+                statement, self._awaited = self._queue[0], None
+                try:
+                    if self._doom is not None:
+                        raise self._doom
+                    self._awaited = next(statement.steps)
+                    continue
+                except StopIteration as stop:
+                    statement.outcomes = stop.value
+                except _RECOVERABLE as error:
+                    statement.error = error
+                    self._failed.append(statement)
+                except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                    statement.error = self._doom = self._translated(error)
+                except BaseException:
+                    self._doom = RefusedError("a statement of the transaction was interrupted; roll it back")
+                    raise
+                self._queue.popleft()
+        return None
+
+    def _translated(self, error: Exception) -> Exception:
+        if isinstance(error, ReadCancelledError) and self._doom is not None:
+            return self._doom
+        if isinstance(error, ReadLostError):
+            return ConflictError(f"a read of the transaction was lost ({error}); run the transaction again")
+        return ConflictError(_ALTERED) if isinstance(error, SchemaChanged) else error
+
+    def expire(self, error: DeadlineError) -> None:
+        """End the waits of a transaction whose deadline has passed; any thread may call this."""
+        if not self._is_ended:
+            self._doom = error
+            self._sender.cancel()
+
+    # The end.
+
+    def _drain(self) -> Steps[None]:
+        while (awaited := self.advance()) is not None:
+            yield awaited
+        if self._doom is not None:
+            raise self._doom
+
+    def commit_steps(self) -> Steps[int | None]:
+        """Commit, and return the log position if anything was written."""
+        self.check_usable()
+        try:
+            for handle in self._deferred:
+                if not handle._is_read:
+                    with suppress(ReadCancelledError):
+                        yield from handle._steps()
+            yield from self._drain()
+            for statement in self._failed:
+                if statement.error is not None and statement.is_write and not statement.is_seen:
+                    raise statement.error
+        except _RECOVERABLE:
+            yield from self.verify_steps()
+            raise
+        self._is_ended = True
+        return (yield from self._finish(has_writes=True))
+
+    def verify_steps(self) -> Steps[None]:
+        """Roll back after an error; raise `ConflictError` if inconsistent reads may have caused it."""
+        doom = self._doom
+        self.rollback()
+        if isinstance(doom, ConflictError):
+            raise doom
+        if doom is None and self.is_retried and not self._home.is_closed:
+            yield from self._finish(has_writes=False)
+
+    def _finish(self, *, has_writes: bool) -> Steps[int | None]:
+        overlays = list(self._overlays.values())
+        try:
+            writes = [request for each in overlays for request in each.writes()] if has_writes else []
+            if not writes and (yield from validate(self._sender, overlays)):
+                return None
+            return (yield from commit(self._sender, overlays, writes, self._mark_sent))
+        except (SchemaChanged, RefusedError) as error:
+            self._is_sent = False
+            yield (refreshed := self.backend.refresh_catalog())
+            is_same = all(
+                refreshed.result().get(name) == x.layout.schema for name, x in self._overlays.items()
+            )
+            raise (
+                error if is_same and isinstance(error, RefusedError) else ConflictError(_ALTERED)
+            ) from None
+        except (ReadLostError, ReadCancelledError) as error:
+            raise self._translated(error) from None
+
+    def _mark_sent(self) -> None:
+        self._is_sent = True
+
+    def timed_out(self, error: DeadlineError) -> DeadlineError:
+        """Return the error for a commit that did not complete in time."""
+        if error.applied == "no" or self._is_sent:
+            return error
+        error = DeadlineError("the transaction timed out before its commit was sent, and was rolled back")
+        error.applied = "no"
+        return error
+
+    def rollback(self) -> None:
+        """Discard the transaction, unless its commit has been sent."""
+        self._is_ended = True
+        if self._queue:
+            self._doom = self._doom or RefusedError("the transaction was rolled back")
+        if not self._home.is_forked:
+            self._sender.cancel()
+
+
+def _parts(request: Request) -> list[Request]:
+    """Return the steps of a request as requests."""
+    if not request.then:
+        return [request]
+    others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.then)
+    return [replace(request, then=()), *others]
+
+
+def _outcomes(overlay: Overlay, parts: list[list[Request]], source: Source) -> Steps[list[Any]]:
+    outcomes: list[Any] = []
+    try:
+        if parts[0][0].shape.kind is Kind.READ:
+            for (request,) in parts:
+                outcomes.append((yield from overlay.read(request)))
+        else:
+            requests = list(chain.from_iterable(parts))
+            counts = iter((yield from overlay.write(requests, getattr(source, "skips_duplicates", False))))
+            position = overlay.reads.position
+            outcomes = [WriteOutcome(position, tuple([next(counts) for _ in some])) for some in parts]
+    except _RECOVERABLE:
+        overlay.is_used = True
+        raise
+    overlay.is_used = True
+    return outcomes

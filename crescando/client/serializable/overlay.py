@@ -1,0 +1,392 @@
+"""One table as a transaction sees it: the stored rows, overlaid with its own writes.
+
+A write reads the rows that it concerns and is evaluated in the client. If the reads are still valid at the
+commit, the write has the same effect there and rejects no row. A later read runs in the store on the other
+rows and in the client on the held ones, so aggregates and limits are still computed where the data is.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable, Sequence
+from itertools import chain, count, groupby
+from typing import Any
+
+from msgspec.msgpack import encode
+from msgspec.structs import replace
+
+from crescando.client.execution.outcome import key_of, rank_of
+from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.layout import FEW, Layout, Predicate, Values, excluding
+from crescando.client.serializable.reads import Read, Reads
+from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
+from crescando.client.transaction import rows_of
+from crescando.engine.scalar.terms import compile_term, fit, smallest_cause
+from crescando.engine.statement.functions import Cause
+from crescando.engine.statement.ranges import merge_neighbours, unite
+from crescando.engine.statement.shape import Column, Kind, Row, Shape, Term
+from crescando.engine.write_results import Count, Rejection
+from crescando.errors import ConflictError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
+from crescando.protocol.commits import CHANGED
+from crescando.protocol.requests import ReadInParts, ReadOutcome, Request
+from crescando.types import FULL_RING
+
+CHANGED_MAX = 1 << 20
+"""Rows that one update or delete may bring into the client."""
+
+Held = Iterable[tuple[Any, Values | None]]
+"""Rows by key; None is a row that does not exist."""
+
+Change = tuple[Any, Values | None, Any]
+"""A key, the row before a write, and the row after it or the `Cause` of its rejection."""
+
+_UNCHANGED: Any = object()
+
+
+class Overlay:
+    """What tables with and without a primary key share.
+
+    Attributes
+    ----------
+    log : list of Request
+        The writes that changed rows, in order.
+    is_used : bool
+        Whether a statement has returned a result or a row error.
+    is_whole : bool
+        Whether the client holds every row.
+    """
+
+    def __init__(self, layout: Layout, reads: Reads) -> None:
+        self.layout, self.reads = layout, reads
+        self.log: list[Request] = []
+        self.is_used = self.is_whole = False
+        self._rows: dict[Any, Values | None] = {}
+        self._undo: list[tuple[Any, Values | None]] = []
+
+    def prefetch(self, requests: Sequence[Request]) -> None:
+        """Start the reads of a statement that do not depend on earlier statements."""
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+        """Return the current rows that a predicate may match."""
+        raise NotImplementedError
+
+    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
+        """Return the stored rows that a read must skip, and the rows that replace them."""
+        raise NotImplementedError
+
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, Held]]:
+        return request.shape.where, (yield from self.fetch(request.shape.where, request.parameters))
+
+    def _is_local(self, request: Request) -> bool:
+        return self.is_whole
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        raise NotImplementedError
+
+    def writes(self) -> list[Request]:
+        """Return the writes of the commit."""
+        raise NotImplementedError
+
+    def compact_reads(self) -> Steps[None]:
+        """Prepare the reads for the commit."""
+        yield from ()
+
+    def _stored(
+        self, where: Term | None, parameters: Values, skipped: list[Predicate]
+    ) -> Steps[list[Values]]:
+        request = self.layout.read(where, parameters)
+        outcome = yield from self.reads.run(_without(request, skipped))
+        if sum(map(len, outcome.pieces)) > CHANGED_MAX:
+            raise TransactionTooLargeError(
+                f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
+                f"{self.layout.schema.name!r}; change them in parts"
+            )
+        return physical_rows(outcome)
+
+    def _matching(self, where: Term | None, parameters: Values, held: Held) -> list[tuple[Any, Values, Any]]:
+        """Return the key, the row and True or a `Cause`, for each row that matches or fails."""
+        if where is None:
+            return [(key, row, True) for key, row in held if row is not None]
+        test = compile_term(where, self.layout.places, parameters)
+        return [(key, row, truth) for key, row in held if row is not None and (truth := test(row))]
+
+    def read(self, request: Request) -> Steps[ReadOutcome]:
+        """Execute a read."""
+        shape, parameters, where, stored = request.shape, request.parameters, request.shape.where, None
+        if self._is_local(request):
+            where, held = yield from self._candidates(request)
+        elif not self.log:
+            return (yield from self.reads.run(request))
+        else:
+            skipped, held = yield from self._divide()
+            stored = yield from self.reads.run(_without(request, skipped))
+        outputs = [compile_term(term, self.layout.places, parameters) for term in outputs_of(shape)]
+        rows = []
+        for _, row, truth in self._matching(where, parameters, held):
+            rows.append(tuple([output(row) for output in outputs]))
+            if cause := smallest_cause(rows[-1]) if truth is True else truth:
+                key = key_of(self.layout.schema, Rejection(self.layout.key_of(row), ""))
+                raise ReadFailedError(cause.text + (f" in the row with key {key!r}" if key else ""))
+        own = outcome_of(shape, rows, self.reads.position)
+        if stored is None:
+            return own
+        return ReadInParts(stored.position, stored.pieces + own.pieces, stored.groups + own.groups)
+
+    def write(self, requests: Sequence[Request], skips_duplicates: bool) -> Steps[list[Count]]:
+        """Execute the writes of one statement; undo them all if one fails."""
+        n_logged, self._undo, counts = len(self.log), [], []
+        try:
+            for each in requests:
+                steps = self._insert(each, skips_duplicates) if each.shape.columns else self._change(each)
+                counts.append((yield from steps))
+        except Exception:
+            del self.log[n_logged:]
+            for key, row in reversed(self._undo):
+                self._rows[key] = row
+                if row is _UNCHANGED:
+                    del self._rows[key]
+            raise
+        return counts
+
+    def _set(self, key: Any, row: Values | None) -> None:
+        self._undo.append((key, self._rows.get(key, _UNCHANGED)))
+        self._rows[key] = row
+
+    def _change(self, request: Request) -> Steps[Count]:
+        where, held = yield from self._candidates(request)
+        places, columns = self.layout.places, self.layout.schema.columns
+        assignments = [
+            (places[each.column], compile_term(each.term, places, request.parameters), each.term.type)
+            for each in request.shape.assignments
+        ]
+        changes: list[Change] = []
+        for key, row, truth in self._matching(where, request.parameters, held):
+            after: Any = None if truth is True else truth
+            if truth is True and assignments:
+                after = list(row)
+                for place, term, kind in assignments:
+                    after[place] = fit(columns[place], term(row), kind)
+                after = smallest_cause(after) or tuple(after)
+            changes.append((key, row, after))
+            self._set(key, after)
+        if changes:
+            self.log.append(request)
+        return self._count(request.shape, changes)
+
+    def _count(self, shape: Shape, changes: list[Change]) -> Count:
+        """Return the result of a write, or raise its row errors."""
+        schema, places = self.layout.schema, self.layout.places
+        rejected = [
+            Rejection(key if schema.primary_key else (), after.text)
+            for key, _, after in changes
+            if type(after) is Cause
+        ]
+        if rejected:
+            first = min(rejected, key=rank_of)
+            error = RowsRejectedError(0, len(rejected), key_of(schema, first), first.cause)
+            error.applied = "no"
+            raise error
+        if not shape.returning:
+            return Count(FULL_RING, len(changes), 0)
+        outputs = [(1 if each.is_before else 2, places[each.column.column]) for each in shape.returning]
+        images: list[Any] = changes
+        rows = [[change[side] and change[side][place] for side, place in outputs] for change in images]
+        returned = columns_of([each.column.type for each in shape.returning], rows)
+        return Count(FULL_RING, len(changes), 0, None, returned)
+
+
+class KeyedOverlay(Overlay):
+    """A table with a primary key. A row that was read by key is never read again."""
+
+    def __init__(self, layout: Layout, reads: Reads) -> None:
+        super().__init__(layout, reads)
+        self._base: dict[Values, Values | None] = {}
+        self._lookups: dict[Values, Read] = {}
+        self._supplied: dict[int, list[tuple[Values, Values]]] = {}
+        """The keys and rows of each queued insert, by the request's identity."""
+
+    def prefetch(self, requests: Sequence[Request]) -> None:
+        """Look up the keys that a statement names."""
+        layout, keys = self.layout, list[Values]()
+        for request in requests:
+            if request.shape.columns:
+                rows = self._supplied[id(request)] = [(layout.key_of(x), x) for x in layout.supplied(request)]
+                keys += [key for key, _ in rows]
+            else:
+                keys += layout.points(request)[0] or ()
+        keys = [key for key in dict.fromkeys(keys) if key not in self._base and key not in self._lookups]
+        if len(keys) > FEW:
+            self._lookups.update(
+                dict.fromkeys(keys, self.reads.start(layout.read(*layout.covering(keys)), keys))
+            )
+            return
+        for key in keys:
+            self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+
+    def _look_up(self, key: Values) -> Steps[None]:
+        read = self._lookups[key]
+        found = yield from self._found(read)
+        for each in read.keys:
+            self._base.setdefault(each, found.get(each))
+
+    def _found(self, read: Read) -> Steps[dict[Values, Values]]:
+        outcome = yield from self.reads.finish(read)
+        return {self.layout.key_of(row): row for row in physical_rows(outcome)}
+
+    def _is_local(self, request: Request) -> bool:
+        return self.is_whole or self.layout.points(request)[0] is not None
+
+    def _candidates(self, request: Request) -> Steps[tuple[Term | None, Held]]:
+        keys, where = self.layout.points(request)
+        if keys is None:
+            return (yield from super()._candidates(request))
+        for key in keys:
+            if key not in self._base:
+                yield from self._look_up(key)
+        return where, [(key, self._rows.get(key, self._base[key])) for key in keys]
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+        """See `Overlay.fetch`."""
+        if self.is_whole:
+            return (self._base | self._rows).items()
+        skipped, held = yield from self._divide()
+        found = self._remember((yield from self._stored(where, parameters, skipped)))
+        self.is_whole = where is None
+        return (found | dict(held)).items()
+
+    def _remember(self, rows: list[Values]) -> dict[Values, Values | None]:
+        keys = map(self.layout.key_of, rows)
+        return {key: self._base.setdefault(key, row) for key, row in zip(keys, rows, strict=True)}
+
+    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
+        keys = [key for key in self._rows if self._base[key] is not None]
+        if not keys:
+            return [], self._rows.items()
+        if len(keys[0]) == 1:
+            return [self.layout.covering(keys)], self._rows.items()
+        if len(keys) <= FEW:
+            return [self.layout.covering([key]) for key in keys], self._rows.items()
+        covering = self.layout.covering(keys)
+        others = self._remember((yield from self._stored(*covering, [])))
+        return [covering], (others | self._rows).items()
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        layout, shape, rows = self.layout, request.shape, self._supplied.pop(id(request))
+        omitted = [each for each in layout.schema.columns if each.id not in shape.columns]
+        kept = {*layout.key_places, *(layout.places[each.id] for each in omitted)}
+        is_complete = all(each.nullable for each in omitted)
+        changes: list[Change] = []
+        for key, row in rows:
+            if key not in self._base:
+                yield from self._look_up(key)
+            before = self._rows.get(key, self._base[key])
+            after: Any = Cause.DUPLICATE_KEY
+            if before is None:
+                after = row if is_complete else Cause.NULL_VALUE
+            elif shape.kind is Kind.UPSERT:
+                after = tuple([before[at] if at in kept else value for at, value in enumerate(row)])
+            elif skips_duplicates:
+                continue
+            changes.append((key, before, after))
+            if type(after) is tuple:
+                self._set(key, after)
+        result = self._count(shape, changes)
+        if changes:
+            is_all = len(changes) == len(rows)
+            self.log.append(request if is_all else layout.write(Kind.INSERT, [x for _, _, x in changes]))
+        return result
+
+    def writes(self) -> list[Request]:
+        """Return the statements if they are few, and otherwise their net effect."""
+        log = _coalesced(self.log)
+        if len(log) <= FEW:
+            return log
+        gone = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
+        rows = [row for row in self._rows.values() if row is not None]
+        net = [*self.layout.deletes(gone), *([self.layout.write(Kind.UPSERT, rows)] if rows else ())]
+        return min(log, net, key=len)
+
+    def compact_reads(self) -> Steps[None]:
+        """Replace many lookups by one read, which must find the same rows."""
+        lookups = [each for each in self.reads.done if each.keys]
+        if len(lookups) > FEW:
+            keys = [key for each in lookups for key in each.keys]
+            self.reads.done = [each for each in self.reads.done if not each.keys]
+            found = yield from self._found(
+                self.reads.start(self.layout.read(*self.layout.covering(keys)), keys)
+            )
+            # Encoded, NaN equals itself and the two zeros differ.
+            if encode(list(map(found.get, keys))) != encode(list(map(self._base.get, keys))):
+                raise ConflictError(CHANGED)
+
+
+class KeylessOverlay(Overlay):
+    """A table without a primary key. Held rows are identified by the predicates that fetched them."""
+
+    def __init__(self, layout: Layout, reads: Reads) -> None:
+        super().__init__(layout, reads)
+        self._fetched: list[Predicate] = []
+        self._numbers = count()
+        self._n_expanded = 0
+
+    def _hold(self, rows: list[Values]) -> None:
+        self._rows.update(zip(self._numbers, rows, strict=False))
+
+    def _held(self) -> Held:
+        """Return the held rows. Inserted ones stay in their columns until a statement needs them."""
+        for place, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
+            if request.shape.columns:
+                self._hold(self.layout.supplied(request))
+                self._n_expanded = place
+        return self._rows.items()
+
+    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
+        yield from ()
+        return self._fetched, self._held()
+
+    def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
+        """See `Overlay.fetch`."""
+        if not self.is_whole:
+            where = where if len(self._fetched) < 4 * FEW else None
+            self._hold((yield from self._stored(where, parameters, self._fetched)))
+            self._fetched.append((where, parameters))
+            self.is_whole = where is None
+        return self._held()
+
+    def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
+        yield from ()
+        if n_rows := rows_of(request):
+            self.log.append(request)
+        if not request.shape.returning:
+            return Count(FULL_RING, n_rows, 0)
+        return self._count(request.shape, [((), None, row) for row in self.layout.supplied(request)])
+
+    def writes(self) -> list[Request]:
+        """Return the statements, since no key can address the rows."""
+        return _coalesced(self.log)
+
+
+def _without(request: Request, skipped: list[Predicate]) -> Request:
+    if not skipped:
+        return request
+    where, parameters = excluding(request, skipped)
+    return replace(request, shape=replace(request.shape, where=where), parameters=parameters)
+
+
+def _coalesced(log: list[Request]) -> list[Request]:
+    """Join consecutive inserts of the same columns, and drop RETURNING, which has been answered."""
+    writes: list[Request] = []
+    for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):
+        run = list(group)
+        if columns and len(run) > 1:
+            parts: list[Any] = []
+            for kind, some in groupby([each.parameters for each in run], type):
+                rows = list(some)
+                parts += [Row.join(rows)] if kind is Row else rows
+            ranges = merge_neighbours(unite(tuple(chain.from_iterable(each.ranges for each in run)), ()))
+            run = [
+                replace(run[0], parameters=tuple(map(Column.join, zip(*parts, strict=True))), ranges=ranges)
+            ]
+        writes += run
+    return [
+        replace(x, shape=replace(x.shape, returning=(), names=-1)) if x.shape.returning else x for x in writes
+    ]

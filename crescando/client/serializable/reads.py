@@ -1,0 +1,199 @@
+"""A transaction's reads of stored rows, each with the check that validates it later.
+
+A check sums a seeded hash over the outputs of all matching rows, before aggregation or LIMIT. If it gives
+the same digest at another log position, the read gives the same answer there.
+"""
+
+from __future__ import annotations
+
+from asyncio import _get_running_loop
+from collections.abc import Sequence
+from dataclasses import dataclass, field
+from typing import Any
+
+import numpy as np
+from msgspec.structs import replace
+
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.client.serializable.layout import Values
+from crescando.client.serializable.results import outcome_of, outputs_of, physical_rows
+from crescando.engine.expressions.row_hash import WORD, hash_row, hash_rows
+from crescando.engine.expressions.values import Value, from_column
+from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
+from crescando.errors import ConflictError, ReadFailedError
+from crescando.protocol.commits import CHANGED, digests_of
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.schema import DataType
+from crescando.types import FULL_RING, Position
+
+TRIES = 3
+"""Attempts to place several reads at consecutive log positions."""
+
+_SCALAR_MAX = 32
+"""Up to this many rows are hashed without NumPy."""
+
+
+@dataclass(slots=True, eq=False)
+class Read:
+    """A submitted read; `keys` are set if it looks up exactly these rows."""
+
+    request: Request
+    check: Request
+    keys: Sequence[Values]
+    sent: Sequence[Pending] = ()
+    digest: int = 0
+    position: int = -1
+
+
+@dataclass(slots=True)
+class Sender:
+    """Submits the operations of one transaction. They are never resent, since a schema change aborts it."""
+
+    home: Desk
+    _seed: int = 0
+    _sent: list[Pending] = field(default_factory=list)
+
+    def seed(self) -> int:
+        """Return a new random seed."""
+        self._seed = hash_row(self._seed or int.from_bytes(self.home.nonce()[:8], "little"))
+        return self._seed
+
+    def send(self, requests: Sequence[Request]) -> list[Pending]:
+        """Submit operations in one batch."""
+        pendings, backend = [Pending() for _ in requests], self.home.backend
+        if len(requests) == 1 and _get_running_loop() is not None:
+            backend.submit(requests[0], pendings[0])  # It shares a batch with those of other tasks.
+        else:
+            backend.submit_batch(requests, pendings)
+        if len(self._sent) > 64:
+            self._sent = [each for each in self._sent if not each.done()]
+        self._sent += pendings
+        return pendings
+
+    def cancel(self) -> None:
+        """Cancel the reads in flight."""
+        if waiting := tuple(each for each in self._sent if not each.done()):
+            self.home.backend.cancel(waiting)
+
+
+class Reads:
+    """The reads of one table.
+
+    Attributes
+    ----------
+    done : list of Read
+        Those whose outcome the transaction has seen.
+    position : int
+        The position of the latest.
+    """
+
+    def __init__(self, sender: Sender) -> None:
+        self.done: list[Read] = []
+        self.position = Position(0)
+        self._sender = sender
+
+    def start(self, request: Request, keys: Sequence[Values] = ()) -> Read:
+        """Submit a read, followed by its check unless its rows are all that the check hashes."""
+        if request.isolation != "sequential":
+            request = replace(request, isolation="sequential")
+        shape = request.shape
+        read = Read(request, self._check(request), keys)
+        is_plain = shape.projections and shape.limit is None
+        read.sent = self._sender.send([request] if is_plain else [request, read.check])
+        return read
+
+    def run(self, request: Request) -> Steps[ReadOutcome]:
+        """Execute a read and record it."""
+        return self.finish(self.start(request))
+
+    def finish(self, read: Read) -> Steps[ReadOutcome]:
+        """Wait for a read and record it."""
+        for _ in range(TRIES):
+            yield from read.sent
+            try:
+                outcomes: list[ReadOutcome] = [each.result() for each in read.sent]
+            except ReadFailedError:
+                return (yield from self._after_failure(read))
+            if len(outcomes) == 1:
+                self._record(read, _rows_digest(outcomes[0], read.check.parameters[-1]), outcomes[0].position)
+                return outcomes[0]
+            if are_consecutive([each.position for each in outcomes]):
+                self._record(read, digest_of(outcomes[1]), outcomes[1].position)
+                return outcomes[0]
+            read.sent = self._sender.send([read.request, read.check])
+        return (yield from self._by_rows(read.request))
+
+    def _record(self, read: Read, digest: int, position: Position) -> None:
+        read.digest, read.position, read.sent = digest, position, ()
+        self.position = position
+        self.done.append(read)
+
+    def _check(self, request: Request) -> Request:
+        home, key = self._sender.home, ("check", id(request.shape), len(request.parameters))
+        cached = home.statements.get(key)
+        if cached is None:
+            shape = request.shape
+            # The entry keeps the shape alive, so that its id is not reused.
+            cached = shape, _check_shape(shape, shape.where, outputs_of(shape), len(request.parameters))
+            home.remember(key, cached)
+        return Request(
+            cached[1], (*request.parameters, self._sender.seed()), request.ranges, schema=request.schema
+        )
+
+    def _after_failure(self, read: Read) -> Steps[ReadOutcome]:
+        """Repeat a read that failed on a row, with a check of the whole table: the error is a result too."""
+        request = read.request
+        shape = _check_shape(request.shape, None, _columns(request), 0)
+        read.check = check = Request(shape, (self._sender.seed(),), (FULL_RING,), schema=request.schema)
+        for _ in range(TRIES):
+            first, second, third = self._sender.send([check, request, check])
+            yield from (first, second, third)
+            after: ReadOutcome = third.result()
+            is_between = second.exception() is not None or second.result().position == after.position - 1
+            if is_between and first.result().position == after.position - 2:
+                self._record(read, digest_of(after), after.position)
+                outcome: ReadOutcome = second.result()
+                return outcome
+        raise ConflictError(CHANGED)
+
+    def _by_rows(self, request: Request) -> Steps[ReadOutcome]:
+        """Finish a read in the client; it is too large to share a batch with its check."""
+        shape = request.shape
+        terms = outputs_of(shape) or _columns(request)[:1]
+        outputs = shape.projections or tuple(Projection(str(at), term) for at, term in enumerate(terms))
+        plain = replace(shape, projections=outputs, aggregates=(), group_by=(), order=(), limit=None)
+        outcome = yield from self.run(replace(request, shape=plain))
+        return outcome if shape.projections else outcome_of(shape, physical_rows(outcome), outcome.position)
+
+
+def are_consecutive(positions: Sequence[int]) -> bool:
+    """Return whether no other operation lies between some log positions."""
+    return max(positions) - min(positions) < len(positions)
+
+
+def digest_of(outcome: ReadOutcome) -> int:
+    """Return the result of a check."""
+    return sum(digests_of(each.block.partials)[each.index] for each in outcome.groups) & WORD
+
+
+def _columns(request: Request) -> list[Term]:
+    assert request.schema is not None
+    return [ColumnRef(column.id, column.type) for column in request.schema.columns]
+
+
+def _check_shape(shape: Shape, where: Term | None, outputs: Sequence[Term], seed_index: int) -> Shape:
+    hashed = Apply("row_hash", (Parameter(seed_index, DataType.INT64), *outputs), DataType.INT64)
+    digest = Aggregate("sum", hashed, "digest")
+    return Shape(shape.kind, shape.table, shape.schema_version, where, aggregates=(digest,), names=-1)
+
+
+def _rows_digest(outcome: ReadOutcome, seed: int) -> int:
+    if sum(map(len, outcome.pieces)) <= _SCALAR_MAX:
+        return sum([hash_row(seed, *row) for row in physical_rows(outcome)]) & WORD
+    first = Value(DataType.INT64, np.array([seed], np.int64))
+    pages: list[Any] = [
+        hash_rows([first, *map(from_column, x.columns)]).data for x in outcome.pieces if len(x)
+    ]
+    return sum(int(page.sum()) for page in pages) & WORD

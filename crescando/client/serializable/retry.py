@@ -1,0 +1,131 @@
+"""Runs a function in new transactions until one commits or the deadline passes."""
+
+from __future__ import annotations
+
+import time
+import weakref
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import TypeVar
+
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
+from crescando.client.serializable.desk import TransactionDesk
+from crescando.errors import ConflictError, DeadlineError
+
+T = TypeVar("T")
+
+BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
+"""Bounds of the random pause after the first conflict, and after many."""
+
+_WHAT = "the transaction"
+
+
+class Attempts:
+    """The retry policy of one call. It never blocks."""
+
+    def __init__(self, home: Desk, timeout_s: float) -> None:
+        self._home, self._timeout_s = home, timeout_s
+        self._end_s = time.monotonic() + timeout_s
+        self._n_conflicts = 0
+        # Giving up on a commit at the deadline would turn a timeout into an unknown outcome.
+        self.settle_s = max(timeout_s, home.timeout_s)
+
+    def begin(self) -> TransactionDesk:
+        """Begin the next attempt."""
+        desk = TransactionDesk(self._home, left_s := self.left_s(), self.left_s)
+        if self._timeout_s < self._home.timeout_s:
+            # Handles wait for the session's timeout, which would outlast the deadline.
+            self._home.backend.call_later(left_s, partial(_expire, weakref.ref(desk), self._deadline_error()))
+        return desk
+
+    def left_s(self) -> float:
+        """Return the time until the deadline, or raise `DeadlineError`."""
+        left_s = self._end_s - time.monotonic()
+        if left_s > 0:
+            return left_s
+        raise self._deadline_error()
+
+    def _deadline_error(self) -> DeadlineError:
+        error = DeadlineError(
+            f"the transaction did not commit within {self._timeout_s:g} s (conflicts: {self._n_conflicts}) "
+            "and was rolled back; read fewer rows, or raise timeout_s"
+        )
+        error.applied = "no"
+        return error
+
+    def settle(self, desk: TransactionDesk, error: Exception | None) -> Steps[bool]:
+        """End an attempt whose function returned or raised `error`; return False if it must run again."""
+        try:
+            self.left_s()
+            yield from desk.commit_steps() if error is None else desk.verify_steps()
+        except ConflictError:
+            ceiling_s = min(BACKOFF_MAX_S, BACKOFF_S * 2 ** min(self._n_conflicts, 16))
+            self._n_conflicts += 1
+            pause_s, woken = min(self.left_s(), ceiling_s * self._home.nonce()[0] / 255), Promise[None]()
+            self._home.backend.call_later(pause_s, partial(woken.set_result, None))
+            yield woken
+            return False
+        return True
+
+
+def _expire(attempt: weakref.ref[TransactionDesk], error: DeadlineError) -> None:
+    if desk := attempt():
+        desk.expire(error)
+
+
+def finish(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:
+    """Block until the steps that end a transaction are done."""
+    try:
+        return wait(steps, timeout_s, what=_WHAT, hurry=desk.backend.hurry)
+    except DeadlineError as error:
+        raise desk.timed_out(error) from None
+    finally:
+        desk.rollback()
+
+
+async def finish_async(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:
+    """Like `finish`, but awaitable."""
+    try:
+        return await Awaited(wait_async(steps, timeout_s, what=_WHAT.__str__))
+    except DeadlineError as error:
+        raise desk.timed_out(error) from None
+    finally:
+        desk.rollback()
+
+
+def retrying(home: Desk, function: Callable[[TransactionDesk], T], timeout_s: float) -> T:
+    """Call `function` until its transaction commits, and return its value."""
+    attempts = Attempts(home, timeout_s)
+    while True:
+        desk = attempts.begin()
+        try:
+            value = function(desk)
+        except Exception as error:
+            if finish(desk, attempts.settle(desk, error), attempts.settle_s):
+                raise
+        else:
+            if finish(desk, attempts.settle(desk, None), attempts.settle_s):
+                return value
+        finally:
+            desk.rollback()
+
+
+async def retrying_async(
+    home: Desk, function: Callable[[TransactionDesk], Awaitable[T]], timeout_s: float
+) -> T:
+    """Like `retrying`, but awaitable."""
+    attempts = Attempts(home, timeout_s)
+    while True:
+        desk = attempts.begin()
+        try:
+            value = await function(desk)
+        except Exception as error:
+            if await finish_async(desk, attempts.settle(desk, error), attempts.settle_s):
+                raise
+        else:
+            if await finish_async(desk, attempts.settle(desk, None), attempts.settle_s):
+                return value
+        finally:
+            desk.rollback()
