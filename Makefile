@@ -29,6 +29,10 @@ demo-spark: $(VENV)/.demo ## Load and extract the flights with Spark (requires J
 	$(INSTALL) -e '.[demo,spark]'
 	$(BIN)/python -m examples.spark_flights
 
+demo-stream: $(VENV)/.demo ## Mirror a changing table with Spark across a restart (requires Java 17)
+	$(INSTALL) -e '.[demo,spark]'
+	$(BIN)/python -m examples.spark_stream
+
 docs: $(READY) ## Build the manual in build/docs
 	$(BIN)/sphinx-build -q -W --keep-going docs build/docs
 
@@ -96,6 +100,10 @@ SEEDS ?= 20000
 soak-order: $(READY) ## Simulate the ordering layer under faults (SEEDS=20000)
 	$(BIN)/python -m crescando.testing soak --world ecast --seeds $(SEEDS)
 
+TRANSACTION_SEEDS ?= 1000
+soak-transactions: $(READY) ## Simulate transactions and feeds under faults (TRANSACTION_SEEDS=1000)
+	$(BIN)/python -m crescando.testing soak --world transactions --seeds $(TRANSACTION_SEEDS)
+
 ROUNDS ?= 200
 soak-elastic: $(READY) ## Simulate a crash at each stage of each ring change (ROUNDS=200)
 	$(BIN)/python -m crescando.testing soak-elastic --rounds $(ROUNDS)
@@ -146,6 +154,10 @@ bench-cluster: $(READY) ## A cluster over TLS against PostgreSQL and Redis
 bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reopening
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.durable $(BENCH)
+
+bench-transactions: kernels ## Serializable transfers against PostgreSQL, and the cost of change feeds
+	$(INSTALL) -e '.[bench-engine]'
+	$(BIN)/python -m benchmarks.transactions $(BENCH)
 
 bench-elastic: $(READY) ## Scaling, range migration and repair
 	$(INSTALL) -e '.[bench-elastic]'

@@ -21,6 +21,12 @@ from crescando.testing.simulation.elastic import (
 )
 from crescando.testing.simulation.run import SPAN_S, run_seed
 from crescando.testing.simulation.stages import STEPS
+from crescando.testing.simulation.transactions import (
+    TRANSACTION_KINDS,
+    TRANSACTION_SITUATIONS,
+    draw_transaction_faults,
+    run_transaction_seed,
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -80,5 +86,8 @@ WORLDS: dict[str, Known] = {
     "cluster": Known(run_cluster_seed, draw_cluster_faults, KINDS),
     "elastic": Known(
         run_changing_seed, draw_changing_faults, ELASTIC_KINDS, tuple(f"step_{step}" for step in STEPS)
+    ),
+    "transactions": Known(
+        run_transaction_seed, draw_transaction_faults, TRANSACTION_KINDS, TRANSACTION_SITUATIONS
     ),
 }

@@ -1,0 +1,129 @@
+"""Check transactions and change feeds against a serial replay on a dictionary.
+
+The checker sees only what applications saw, and log positions; it knows nothing of digests, votes or
+cuts. A write with an unknown outcome forks the replay, and later observations eliminate branches.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from crescando.testing.checks.checkers import Violations
+from crescando.testing.checks.workload import Row
+
+State = dict[tuple[str, int], Row]
+"""Rows ``(k, v, g)`` by table and key."""
+
+Point = tuple[int, int]
+"""The number of restarts so far and a log position; positions can repeat after a restart."""
+
+READS = ("select", "count", "sum", "top")
+DUPLICATE = "duplicate key"
+UNSEEN = "no result"
+
+
+class Statement(NamedTuple):
+    """A statement on the rows where `column` equals `equals`; an insert has that key."""
+
+    verb: str
+    table: str
+    column: str
+    equals: int
+    v: int = 0
+    g: int = 0
+
+
+@dataclass(slots=True)
+class Attempt:
+    """One run of a transaction's function, or one ordinary statement."""
+
+    name: str
+    results: list[tuple[Statement, object]] = field(default_factory=list)
+    applied: str = "no"
+    """The reported effect: ``yes``, ``no`` or ``unknown``."""
+    point: Point | None = None
+    """None if it is not in the log."""
+
+    @property
+    def is_read_only(self) -> bool:
+        """Whether it has no write statement."""
+        return all(statement.verb in READS for statement, _ in self.results)
+
+
+@dataclass(frozen=True, slots=True)
+class View:
+    """The sorted rows of a mirror or a replica, which must be the table's rows that satisfy `where`."""
+
+    name: str
+    point: Point
+    table: str
+    where: Callable[[Row], bool]
+    rows: list[Row]
+
+
+def execute(state: State, statement: Statement) -> object:
+    """Apply a statement and return its result."""
+    verb, table, column, equals, v, g = statement
+    rows = _rows(state, table, lambda row: row["kvg".index(column)] == equals)
+    match verb:
+        case "select":
+            return rows
+        case "sum":
+            return [(sum(row[1] for row in rows) if rows else None,)]
+        case "top":
+            return sorted(rows, key=lambda row: (row[1], row[0]))[:1]
+        case "insert" if rows:
+            return DUPLICATE
+        case "insert" | "upsert":
+            state[table, equals] = (equals, v, g)
+            return 1
+    for key, old_v, old_g in rows:
+        if verb == "delete":
+            del state[table, key]
+        elif verb != "count":
+            new = {"set": (v, old_g), "add": (old_v + v, old_g), "move": (old_v, g)}[verb]
+            state[table, key] = (key, *new)
+    return len(rows)
+
+
+def check_serial(attempts: Iterable[Attempt], views: Iterable[View]) -> Violations:
+    """Replay attempts in log order from empty tables, comparing every committed result and every view."""
+    found: Violations = []
+    events: list[tuple[Point, bool, Attempt | View]] = [(view.point, True, view) for view in views]
+    for each in attempts:
+        if each.point is not None and each.applied != "no":
+            events.append((each.point, each.is_read_only, each))
+        elif each.applied == "yes":
+            found.append(f"outcome: {each.name} was reported as committed, but is not in the log")
+    states: list[State] = [{}]
+    for point, _, event in sorted(events, key=lambda each: each[:2]):
+        if isinstance(event, View):
+            matching = [state for state in states if _rows(state, event.table, event.where) == event.rows]
+            if not matching:
+                expected = _rows(states[0], event.table, event.where)
+                found.append(f"{event.name} holds {event.rows} at {point}, not {expected}")
+            states = matching or states
+            continue
+        runs = [_replay(dict(state), event) for state in states]
+        after = [state for state, difference in runs if not difference]
+        if event.applied == "unknown":
+            after += states
+        if not after:
+            found.append(f"serial: {event.name} committed at {point}, but {runs[0][1]}")
+            break  # Later differences would only be consequences.
+        states = list({frozenset(state.items()): state for state in after}.values())
+    return found
+
+
+def _replay(state: State, attempt: Attempt) -> tuple[State, str]:
+    for statement, result in attempt.results:
+        expected = execute(state, statement)
+        if result not in (expected, UNSEEN):
+            return state, f"{statement} returned {result}, not {expected}"
+    return state, ""
+
+
+def _rows(state: State, table: str, where: Callable[[Row], bool]) -> list[Row]:
+    return sorted(row for (name, _), row in state.items() if name == table and where(row))

@@ -1,0 +1,196 @@
+"""Simulated applications: transactions, ordinary statements and mirrors, all through the public API."""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import Any
+
+from crescando.client import agg
+from crescando.client.expressions.expression import col
+from crescando.client.futures.pending import Pending
+from crescando.client.store import Session
+from crescando.client.table import Table
+from crescando.errors import OperationError, RowsRejectedError
+from crescando.testing.checks.serial import DUPLICATE, READS, UNSEEN, Attempt, Statement, View
+from crescando.testing.checks.workload import Row
+from crescando.testing.simulation.sessions import Connection, SessionCluster
+
+TABLES = ("accounts", "others")
+KEYS, GROUPS = range(12), range(4)
+TIMEOUT_S = 30.0
+PAUSE_S = 0.1
+
+FILTERS: dict[str | None, Callable[[Row], bool]] = {
+    None: lambda row: True,
+    "g < 2": lambda row: row[2] < 2,
+    "v % 2 = 0": lambda row: row[1] % 2 == 0,
+    "k IN (1, 2, 3)": lambda row: row[0] in (1, 2, 3),
+}
+
+
+@dataclass(slots=True)
+class History:
+    """What the applications of one run observed."""
+
+    attempts: list[tuple[Attempt, Connection, list[Pending]]] = field(default_factory=list)
+    """Each with its operations, of which the last one determines its log position."""
+    views: list[View] = field(default_factory=list)
+    is_ending: bool = False
+
+
+class _RollbackError(Exception):
+    """Raised by a transaction's function."""
+
+
+class Writer:
+    """Runs one transaction or ordinary statement at a time, on some keys and groups."""
+
+    def __init__(
+        self, connection: Connection, history: History, keys: Sequence[int], groups: Sequence[int]
+    ) -> None:
+        self._connection, self._history = connection, history
+        self._keys, self._groups = keys, groups
+        self._rng = random.Random(connection.rng.random())
+        self._count = connection.world.count
+        self._sent: list[Pending] = []
+        self._session = connection.session(lambda pending: self._sent.append(pending), TIMEOUT_S)
+
+    async def run(self) -> None:
+        """Work until the run ends and one more transaction has committed."""
+        await _look_up(self._session)
+        while not self._history.is_ending:
+            await (self._transaction() if self._rng.random() < 0.6 else self._ordinary())
+            await asyncio.sleep(self._rng.choice((0.0, self._rng.expovariate(0.5 / PAUSE_S))))
+        while not await self._transaction():
+            await asyncio.sleep(PAUSE_S)
+
+    def _draw(self, verbs: Sequence[str], key: int | None = None) -> Statement:
+        rng = self._rng
+        verb, table = rng.choice(verbs), TABLES[rng.random() < 0.15]
+        column, equals = "k", rng.choice(self._keys) if key is None else key
+        if key is None and verb not in ("insert", "upsert", "delete") and rng.random() < 0.35:
+            column, equals = "g", rng.choice(self._groups)
+        return Statement(verb, table, column, equals, rng.randrange(10_000), rng.choice(self._groups))
+
+    def _begin(self, kind: str) -> Attempt:
+        attempt = Attempt(f"{kind} {len(self._history.attempts)} of {self._connection.core.me}")
+        self._sent = []
+        self._history.attempts.append((attempt, self._connection, self._sent))
+        return attempt
+
+    async def _ordinary(self) -> None:
+        attempt, statement = self._begin("statement"), self._draw((*WRITES, "select", "select"))
+        attempt.results, attempt.applied = [(statement, UNSEEN)], "unknown"
+        try:
+            result = await _execute(self._session, statement, self._rng.choice(("sequential", "snapshot")))
+            attempt.results, attempt.applied = [(statement, result)], "yes"
+            self._count("ordinary_statements")
+        except OperationError as error:
+            attempt.applied = error.applied
+
+    async def _transaction(self) -> bool:
+        rng = self._rng
+        key = rng.choice(self._keys) if rng.random() < 0.3 else None
+        statements = [self._draw(("select", *READS), key) for _ in range(rng.choice((0, 1, 1, 2)))]
+        statements += [self._draw(WRITES, key) for _ in range(rng.choice((0, 1, 1, 2, 2)))]
+        if not statements or rng.random() < 0.3:
+            statements.append(self._draw(READS, key))
+        raises, attempts = rng.random() < 0.05, list[Attempt]()
+
+        async def function(tx: Any) -> None:
+            if attempts:
+                attempts[-1].applied = "no"
+                self._count("aborts")
+            attempts.append(attempt := self._begin("transaction"))
+            for statement in statements:
+                attempt.results.append((statement, await _execute(tx, statement)))
+            if raises:
+                raise _RollbackError
+            attempt.applied = "unknown"
+
+        applied = "yes"
+        try:
+            await self._session.run_transaction_async(function)
+        except _RollbackError:
+            self._count("rollbacks")
+            return False
+        except OperationError as error:
+            applied = error.applied
+        self._count({"yes": "commits", "no": "failed_transactions", "unknown": "unknown_outcomes"}[applied])
+        if attempts and attempts[-1].applied == "unknown":
+            attempts[-1].applied = applied
+        return applied == "yes"
+
+
+WRITES = ("insert", "upsert", "upsert", "set", "add", "add", "move", "delete")
+
+
+async def _look_up(session: Session) -> None:
+    while True:
+        with suppress(OperationError):
+            if await session.tables_nowait() == TABLES:
+                return
+        await asyncio.sleep(PAUSE_S)
+
+
+async def _execute(source: Any, statement: Statement, isolation: Any = "sequential") -> object:
+    verb, name, column, equals, v, g = statement
+    table: Table = source.table(name)
+    where = col(column) == equals
+    match verb:
+        case "select":
+            return sorted((await table.select_nowait(where=where, isolation=isolation)).rows())
+        case "count":
+            return await table.count_nowait(where)
+        case "sum":
+            return (await table.aggregate_nowait(where, total=agg.sum("v"))).rows()
+        case "top":
+            return (await table.select_nowait(where=where, order_by=["v", "k"], limit=1)).rows()
+        case "delete":
+            return (await table.delete(where)).affected
+        case "insert" | "upsert":
+            try:
+                return (await getattr(table, verb)([{"k": equals, "v": v, "g": g}])).affected
+            except RowsRejectedError:
+                return DUPLICATE
+    changes: dict[str, Any] = {"set": {"v": v}, "add": {"v": col("v") + v}, "move": {"g": g}}
+    return (await table.update(where, changes[verb])).affected
+
+
+class Mirror:
+    """A copy of some rows that a feed maintains. It survives its process and resumes in the next one."""
+
+    def __init__(self, world: SessionCluster, history: History, rng: random.Random) -> None:
+        self._world, self._history, self._rng = world, history, rng
+        self._table = TABLES[rng.random() < 0.15]
+        self._where = rng.choice((None, *FILTERS))
+        self._keep: Any = rng.choice(("latest", "latest", "all"))
+        self._pause_s = rng.choice((0.02, 0.2, 0.5))
+        self._rows: dict[int, Row] = {}
+        self._token: Any = None
+
+    def view(self, point: tuple[int, int]) -> View:
+        """Return the current rows, to be compared with the table at `point`."""
+        name = f"mirror: {self._table} where {self._where} (keep={self._keep})"
+        return View(name, point, self._table, FILTERS[self._where], sorted(self._rows.values()))
+
+    async def run(self, connection: Connection, session: Session) -> None:
+        """Follow the table for as long as the process lives."""
+        await _look_up(session)
+        table = session.table(self._table)
+        async for batch in table.subscribe(self._where, keep=self._keep, after=self._token):
+            if batch.is_snapshot:
+                self._world.count("snapshots" if self._token is None else "resyncs")
+                self._rows.clear()
+            for (key,) in batch.removed.rows():
+                self._rows.pop(key, None)
+            self._rows.update((row[0], row) for row in batch.upserts.rows())
+            self._token = batch.token
+            self._history.views.append(self.view(connection.point_of(batch)))
+            self._world.count("batches")
+            if not self._history.is_ending:
+                await asyncio.sleep(self._rng.uniform(0, 2 * self._pause_s))

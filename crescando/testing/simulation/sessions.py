@@ -1,0 +1,257 @@
+"""A simulated durable cluster whose clients are real, reconnecting sessions.
+
+After a power failure the cluster restarts from its disk in the same run, and the sessions rejoin it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import random
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from dataclasses import replace
+from functools import partial
+from typing import Any, cast
+
+from crescando.client.feeds.subscription import ChangeBatch
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.client.store import Session
+from crescando.composition.assembly import Assembly
+from crescando.composition.components import make_client
+from crescando.composition.durable import LocalStore
+from crescando.composition.reconnecting import ReconnectingBackend
+from crescando.engine.base import Engine
+from crescando.errors import DiskError
+from crescando.process import ProcessCore
+from crescando.protocol.requests import ReadOutcome, Request
+from crescando.roles.client.core import Client
+from crescando.roles.client.fenced import FencedClient
+from crescando.routing.store import StoreConfig
+from crescando.runtime.pump import Pump
+from crescando.spec import ClusterSpec
+from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
+from crescando.testing.checks.layouts import layouts_of
+from crescando.testing.checks.serial import Point
+from crescando.testing.checks.trace import RecordedBroadcast, Trace
+from crescando.testing.harness.disk import SimulatedDisk
+from crescando.testing.harness.faults import Fault
+from crescando.testing.harness.loop import VirtualLoop
+from crescando.testing.harness.node import Node
+from crescando.testing.simulation.cluster import ClientScript
+from crescando.testing.simulation.elastic import ElasticCluster
+from crescando.testing.simulation.stages import Stages, WatchedEngine
+from crescando.types import ProcessId
+
+
+class Connection(ReconnectingBackend):
+    """The backend of one simulated application process."""
+
+    def __init__(self, world: SessionCluster, name: str) -> None:
+        self.world, self.name = world, name
+        self.loop = VirtualLoop(world.time)
+        self.messages: dict[int, tuple[ProcessId, int]] = {}
+        """The last message that carried each operation, by token."""
+        self.reported: dict[int, Point] = {}
+        """The reported position of each read, which need not be in the log."""
+        self.generation = 0
+        """The number of restarts before the current client process joined."""
+        self._leases: dict[str, int] = {}
+        self._joined: dict[ProcessId, int] = {}
+        self.rng = random.Random(f"{world.seed}/{name}/{len(world.clients)}")
+        super().__init__(
+            self._new_core, self._find_cluster, cast("Any", self.loop), world.network, lambda: None
+        )
+
+    def session(self, on_sent: Callable[[Pending], None], timeout_s: float) -> Session:
+        """Open a session on this connection that passes its operations to `on_sent`."""
+        session = Session(cast("Any", _Recorder(self, on_sent)), self.name, timeout_s)
+        session._desk.nonce = partial(self.rng.randbytes, 16)  # type: ignore[method-assign]
+        session._desk.spawn = self._spawn  # type: ignore[method-assign]
+        return session
+
+    def _spawn(self, steps: Steps[None], name: str) -> None:
+        def resume() -> None:
+            if (promise := next(steps, None)) is not None:
+                promise.add_done_callback(lambda _: self.loop.call_soon(resume))
+
+        self.loop.call_soon(resume)
+
+    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        followed = super().follow(table, lease, lease_s, keeps_all)
+        followed.add_done_callback(lambda _: self._leases.update({lease.hex(): self.generation}))
+        return followed
+
+    def point_of(self, batch: ChangeBatch) -> Point:
+        """Return where a batch was read; a slow reader may receive it after a restart."""
+        if batch.is_snapshot:
+            return max(point for point in self.reported.values() if point[1] == batch.position)
+        return self._leases[batch.token.split(":")[1]], batch.position
+
+    def _new_core(self) -> FencedClient:
+        world = self.world
+        me = ProcessId("client", self.name, len(world.clients) + 1)
+        return make_client(FencedClient, me, world.newest(), world.assembly.names.routers, world.spec.client)
+
+    def _find_cluster(self) -> asyncio.Future[StoreConfig | None]:
+        found = self.loop.create_future()
+        found.set_result(self.world.newest() if self.world.leader() else None)
+        return found
+
+    def _pump_for(self, core: Client) -> Pump:
+        world = self.world
+        world.connections[core.me] = self
+        # Ring changes bypass the backend, so their tokens must not collide with its own.
+        world.clients[core.me] = ClientScript(core, self.rng, next_token=-(1 << 30))
+        node = world.nodes[core.me] = Node(world, core)
+        return node.pump
+
+    def after_turn(self, core: Client) -> None:
+        """Record message numbers and deliver outcomes."""
+        self.messages.update((token, (core.me, number)) for token, number in core.numbers().items())
+        self._after_turn(core)
+        if self.core.is_joined:
+            self.generation = self._joined.setdefault(self.core.me, len(self.world.logs))
+        node = self.world.nodes[core.me]
+        node.is_alive = node.pump.is_running
+
+
+class _Recorder:
+    def __init__(self, inner: Connection, on_sent: Callable[[Pending], None]) -> None:
+        self._inner, self._on_sent = inner, on_sent
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._inner, name)
+
+    def submit(self, request: Request, pending: Pending) -> None:
+        self._inner.submit(request, pending)
+        self._record(pending)
+
+    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+        self._inner.submit_batch(requests, pendings)
+        for pending in pendings:
+            self._record(pending)
+
+    def _record(self, pending: Pending) -> None:
+        self._on_sent(pending)
+        pending.add_done_callback(self._on_done)
+
+    def _on_done(self, pending: Pending) -> None:
+        if pending.exception() is None and isinstance(outcome := pending.result(), ReadOutcome):
+            self._inner.reported[pending.number] = self._inner.generation, outcome.position
+
+
+class SessionCluster(ElasticCluster):
+    """An `ElasticCluster` with sessions, the fault ``power_failure`` and, if `is_durable`, a disk.
+
+    Attributes
+    ----------
+    logs : list of Judgement
+        The log of each generation that has ended.
+    failures : list of str
+        Processes that stopped because of a bug.
+    on_client_crash : callable
+        Called with the name of an application that has crashed.
+    """
+
+    def __init__(
+        self, seed: int, *, engine: Callable[[], Engine], spec: ClusterSpec, is_durable: bool
+    ) -> None:
+        self.connections: dict[ProcessId, Connection] = {}
+        self.logs: list[Judgement] = []
+        self.failures: list[str] = []
+        self.on_client_crash: Callable[[str], None] = lambda _: None
+        self._disk = SimulatedDisk() if is_durable else None
+        self._store: LocalStore | None = None
+        self._failure_in = 0
+        super().__init__(seed, engine=engine, spec=spec, n_standbys=1)
+
+    def _start(self) -> None:
+        if self._disk is None:
+            first = Assembly(self.spec, config=self._genesis())
+        else:
+            self._store = LocalStore(self._disk, self.spec, lambda _: self._engine(), "simulated")
+            self._disk.interrupt, first = self._interrupt, self._store.assembly
+        self.assembly = Assembly(
+            self.spec,
+            config=first.config,
+            multicast=self._multicast,
+            broadcast=self._broadcast,
+            learned=first.learned,
+        )
+        self.assembly.names = first.names
+        super()._start()
+
+    def _broadcast(self, me: ProcessId, membership: Any, rng: random.Random) -> Any:
+        return RecordedBroadcast(me, self.assembly._consensus(me, membership, rng), self.trace)
+
+    def start(self, me: ProcessId) -> None:
+        if me.role != "storage" or self._store is None:
+            super().start(me)
+            return
+        engine, journal = self._store.storage(me)
+        watched = WatchedEngine(engine, me, self.stages)
+        watched.set_arcs(self.assembly.config.owned_arcs(me))
+        self.add(self.assembly.storage(me, journal=journal), watched)
+
+    def after_turn(self, core: ProcessCore) -> None:
+        if isinstance(core, Client):
+            self.connections[core.me].after_turn(core)
+        else:
+            self.stages.after_turn(core)
+
+    def after_stop(self, node: Node) -> None:
+        if not node.stopped.startswith(("expelled", "removed")):
+            self.failures.append(f"{node.core.me} failed: {node.stopped}")
+        super().after_stop(node)
+
+    def configure(self, script: ClientScript, message: Any) -> int | None:
+        return super().configure(script, message) if cast("FencedClient", script.core).is_joined else None
+
+    def crash(self, victim: ProcessId, kind: str) -> None:
+        super().crash(victim, kind)
+        if connection := self.connections.get(victim):
+            connection.loop.is_stopped = True
+            for me, each in self.connections.items():
+                if each is connection:
+                    self.nodes[me].crash()
+            self.on_client_crash(connection.name)
+
+    def inject(self, fault: Fault) -> None:
+        if fault.kind != "power_failure":
+            super().inject(fault)
+        elif self._disk is not None:
+            self._failure_in = fault.choice % 4
+            if not self._failure_in:
+                self._fail_power()
+
+    def heal(self) -> None:
+        self._failure_in = 0
+        self.aims.clear()
+        super().heal()
+
+    def _interrupt(self) -> None:
+        self._failure_in -= 1
+        if self._failure_in == 0:
+            self._fail_power()
+            raise DiskError("disk", "the power has failed")
+
+    def _fail_power(self) -> None:
+        assert self._disk is not None
+        files = self._disk.after_power_failure(self.rng)
+        self.end_generation()
+        for me in [me for me in self.nodes if me.role != "client"]:
+            self.nodes.pop(me).crash()
+        self._disk, self.trace, self.stages = SimulatedDisk(), Trace(), Stages()
+        self._disk.durable, self.stages.on_step = files, self._on_step
+        if self.rng.random() < 0.3:
+            self.spec = replace(self.spec, storages=self.rng.randint(max(2, self.spec.replication), 4))
+        self.count("power_failure")
+        self._start()
+
+    def end_generation(self) -> None:
+        """Append the current log to `logs`, and count its completed ring changes."""
+        learned = {instance: batch for known in self.trace.learned.values() for instance, batch in known}
+        self.logs.append(judge_order(sorted(learned.items()), self.assembly.config, ConfigJudge()))
+        for fate in layouts_of(self.logs[-1], self.first_config).fates:
+            self.count("moves" if fate.ended is not None else "moves_unfinished")
