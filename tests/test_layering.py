@@ -102,6 +102,7 @@ PLANTED_IMPORTS = [
     ("scopes", "numba"),
     ("scopes", "sqlglot"),
     ("scopes", "duckdb"),
+    ("scopes", "sqlalchemy"),
     ("scopes", "prompt_toolkit"),
     ("scopes", "pandas"),
     ("scopes", "polars"),

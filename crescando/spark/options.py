@@ -183,7 +183,7 @@ _WRITE = {
     "confirm_overwrite": _text,
     "create_table": _boolean,
     "primary_key": _names,
-    "partition_key": _text,
+    "partition_key": lambda name, given: "" if given == "" else _text(name, given),
     "partition": lambda name, given: _text(name, given) if isinstance(given, str) else given,
     "partition_options": _json_object,
 }

@@ -181,7 +181,7 @@ def table_schema(
     primary_key : str or iterable of str
         The primary key columns.
     partition_key : str, optional
-        Defaults to the first primary key column.
+        Defaults to the first primary key column. An empty string creates a table without keys.
     partition : HashPartition, RangePartition, str or callable, optional
         The partition function, or a partitioner's name, factory or `plugin`. Defaults to hashing.
 
@@ -203,7 +203,7 @@ def table_schema(
     names = [field.name for field in fields]
     keys, partition_key = (
         tuple(resolve(key, names, name) for key in keys),
-        resolve(partition_key, names, name),
+        partition_key and resolve(partition_key, names, name),
     )
     required = {partition_key, *keys}
     made = TableSchema(

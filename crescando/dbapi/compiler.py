@@ -1,0 +1,120 @@
+"""Renders SQLAlchemy's statements and DDL in the store's SQL."""
+# mypy: allow-untyped-calls
+
+from __future__ import annotations
+
+import warnings
+from typing import Any
+
+from sqlalchemy import Double, bindparam, cast, exc
+from sqlalchemy.sql import compiler
+
+from crescando.client.sql.parsing import quote_name
+from crescando.dbapi.errors import UnenforcedConstraintWarning
+
+OMITTED = "-- omitted: crescando has no indexes or secondary constraints"
+"""Stands for a DDL statement that the dialect does not execute."""
+
+
+class Preparer(compiler.IdentifierPreparer):
+    """Also quotes the store's keywords."""
+
+    def _requires_quotes(self, value: str) -> bool:
+        return quote_name(value) != value or super()._requires_quotes(value)
+
+
+class StatementCompiler(compiler.SQLCompiler):
+    """Compiles queries and writes."""
+
+    key_column: Any = None
+    """The autoincrement column of an INSERT."""
+    key_parameters: tuple[str, ...] = ()
+    """Its parameter in each row of VALUES. Those that are None at execution receive a generated key."""
+
+    def visit_insert(self, insert_stmt: Any, *args: Any, **kw: Any) -> Any:
+        # With joined inheritance, the ORM compiles one statement for each of several tables.
+        table = insert_stmt._annotations.get("_emit_insert_table", insert_stmt.table)
+        column = table._autoincrement_column
+        if (
+            column is None
+            or insert_stmt.select is not None
+            or (column.default and not column.default.is_sequence)
+        ):
+            return super().visit_insert(insert_stmt, *args, **kw)
+
+        def with_key(row: Any, name: str) -> Any:
+            row = dict(zip(table.c, row, strict=False) if isinstance(row, list | tuple) else row)
+            key = next((each for each in row if getattr(each, "key", each) == column.key), column)
+            if row.get(key) is None:
+                row[key] = bindparam(name, None, column.type)
+            return row
+
+        statement, names = insert_stmt._generate(), [column.key]
+        if rows := [row for group in statement._multi_values for row in group]:
+            names = [f"{column.key}_m{index}" for index in range(len(rows))]
+            statement._multi_values = (list(map(with_key, rows, names)),)
+        else:
+            statement._values = with_key(statement._values or {}, column.key)
+        text = super().visit_insert(statement, *args, **kw)
+        self.key_column, self.key_parameters = column, tuple(name for name in names if name in self.binds)
+        return text
+
+    def limit_clause(self, select: Any, **kw: Any) -> str:
+        clauses = ("LIMIT", select._limit_clause), ("OFFSET", select._offset_clause)
+        return "".join(f" {word} {self.process(count, **kw)}" for word, count in clauses if count is not None)
+
+    def for_update_clause(self, select: Any, **kw: Any) -> str:
+        # The commit certifies every read, which prevents the lost updates that a lock would.
+        return ""
+
+    def visit_truediv_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        # SQLAlchemy's cast to NUMERIC would overflow for large divisors.
+        return f"{self.process(binary.left, **kw)} / {self.process(cast(binary.right, Double), **kw)}"
+
+    def visit_json_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        raise exc.CompileError(
+            "crescando stores JSON as a string and cannot index it; select the whole value"
+        )
+
+    visit_json_path_getitem_op_binary = visit_json_getitem_op_binary
+
+
+class SchemaCompiler(compiler.DDLCompiler):
+    """Omits indexes, and with a warning the constraints that the store does not enforce."""
+
+    def visit_foreign_key_constraint(self, constraint: Any, **kw: Any) -> Any:
+        _warn(constraint.table, super().visit_foreign_key_constraint(constraint, **kw))
+
+    def visit_unique_constraint(self, constraint: Any, **kw: Any) -> Any:
+        _warn_unique(constraint)
+
+    def visit_check_constraint(self, constraint: Any, **kw: Any) -> Any:
+        _warn(constraint.table, super().visit_check_constraint(constraint, **kw))
+
+    def visit_column_check_constraint(self, constraint: Any, **kw: Any) -> str:
+        _warn(constraint.parent.table, super().visit_column_check_constraint(constraint, **kw))
+        return ""
+
+    def visit_add_constraint(self, create: Any, **kw: Any) -> Any:
+        return super().visit_add_constraint(create, **kw) if self.process(create.element) else OMITTED
+
+    def visit_create_index(self, create: Any, *args: Any, **kw: Any) -> str:
+        if create.element.unique:
+            _warn_unique(create.element)
+        return OMITTED
+
+    def visit_drop_index(self, drop: Any, **kw: Any) -> str:
+        return OMITTED
+
+
+def _warn_unique(element: Any) -> None:
+    _warn(element.table, f"UNIQUE ({', '.join(column.name for column in element.columns)})")
+
+
+def _warn(table: Any, constraint: str) -> None:
+    warnings.warn(
+        f"table {table.name!r}: {constraint} is omitted, because crescando enforces only primary keys and "
+        "NOT NULL; check it in the transactions that write the table",
+        UnenforcedConstraintWarning,
+        stacklevel=2,
+    )

@@ -1,0 +1,343 @@
+"""Connections and cursors. A connection owns at most one transaction on a session that others may share."""
+
+from __future__ import annotations
+
+import os
+import weakref
+from collections.abc import Iterable, Iterator
+from itertools import chain, islice
+from typing import Any, NamedTuple, Self
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.sql.control import control_verb
+from crescando.client.sql.tokens import Scanner
+from crescando.client.store import Session
+from crescando.dbapi import errors, stores
+from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
+from crescando.schema import DataType
+
+
+def connect(
+    database: str | os.PathLike[str] | Session = ":memory:",
+    *,
+    autocommit: bool = False,
+    timeout_s: float | None = None,
+    **options: Any,
+) -> Connection:
+    """Open a connection.
+
+    Parameters
+    ----------
+    database : str, path or Session
+        A data directory, ``":memory:"``, ``":memory:NAME"``, a ``crescando://`` URL, or an open store or
+        session. A process's connections to one directory, name or URL share a store, which closes with
+        the last of them. A store that is passed in is never closed.
+    autocommit : bool
+        Whether each statement commits by itself.
+    timeout_s : float, optional
+        Seconds to wait for each statement and commit. Defaults to the store's timeout.
+    **options
+        Arguments of `crescando.open`, or of `crescando.connect` for a URL.
+    """
+    with translated():
+        checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+        if not isinstance(database, Session):
+            shared = stores.find(database, options)
+            return Connection(shared.acquire(options), shared, autocommit, timeout_s)
+    if options:
+        raise ProgrammingError(f"the store is already open; omit {', '.join(options)}")
+    if database.is_closed:
+        raise InterfaceError("the store is closed; open a new one")
+    return Connection(database, None, autocommit, timeout_s)
+
+
+class Connection:
+    """A connection, returned by `connect`, for one thread at a time.
+
+    Leaving a ``with`` block commits, or rolls back after an exception, and closes the connection.
+
+    Attributes
+    ----------
+    store : Session
+        The underlying store. Calls on it are not part of the connection's transaction.
+    timeout_s : float or None
+        The timeout that was passed to `connect`.
+    """
+
+    Warning = errors.Warning
+    Error = errors.Error
+    InterfaceError = errors.InterfaceError
+    DatabaseError = errors.DatabaseError
+    DataError = errors.DataError
+    OperationalError = errors.OperationalError
+    IntegrityError = errors.IntegrityError
+    InternalError = errors.InternalError
+    ProgrammingError = errors.ProgrammingError
+    NotSupportedError = errors.NotSupportedError
+
+    def __init__(
+        self, store: Session, shared: stores.SharedStore | None, autocommit: bool, timeout_s: float | None
+    ) -> None:
+        self.store = store
+        self.timeout_s = timeout_s
+        self._shared = shared
+        self._autocommit = bool(autocommit)
+        self._transaction: Any = None
+        self._is_closed = False
+        if shared is not None:
+            self._finalizer = weakref.finalize(self, shared.release_later)
+            self._finalizer.atexit = False
+
+    @property
+    def closed(self) -> bool:
+        """Whether the connection or its store is closed."""
+        return self._is_closed or self.store.is_closed
+
+    @property
+    def in_transaction(self) -> bool:
+        """Whether a transaction is open."""
+        return self._transaction is not None
+
+    @property
+    def autocommit(self) -> bool:
+        """Whether statements outside ``BEGIN`` commit by themselves. It can be set between transactions."""
+        return self._autocommit
+
+    @autocommit.setter
+    def autocommit(self, value: bool) -> None:
+        if self.in_transaction and bool(value) != self._autocommit:
+            raise ProgrammingError("autocommit cannot change inside a transaction; commit or roll back first")
+        self._autocommit = bool(value)
+
+    def cursor(self) -> Cursor:
+        """Return a new cursor. All cursors of a connection share its transaction."""
+        self._check()
+        return Cursor(self)
+
+    def execute(self, operation: str, parameters: Params = ()) -> Cursor:
+        """Call `Cursor.execute` on a new cursor."""
+        return self.cursor().execute(operation, parameters)
+
+    def executemany(self, operation: str, seq_of_parameters: Iterable[Params]) -> Cursor:
+        """Call `Cursor.executemany` on a new cursor."""
+        return self.cursor().executemany(operation, seq_of_parameters)
+
+    def commit(self) -> None:
+        """Commit the open transaction, if any. It ends even if this raises, as with `ConflictError`."""
+        self._check()
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None:
+            with translated():
+                transaction.commit()
+
+    def rollback(self) -> None:
+        """Discard the open transaction, if any."""
+        if self._is_closed:
+            self._check()
+        transaction, self._transaction = self._transaction, None
+        if transaction is not None and not self.closed:
+            with translated():
+                transaction.rollback()
+
+    def close(self) -> None:
+        """Roll back and close. Any later call, including this one, raises `InterfaceError`."""
+        try:
+            self.rollback()
+        finally:
+            self._is_closed = True
+            if self._shared is not None and self._finalizer.detach():
+                self._shared.release()
+
+    def __enter__(self) -> Self:
+        self._check()
+        return self
+
+    def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
+        if self._is_closed:
+            return
+        try:
+            if kind is None:
+                self.commit()
+        finally:
+            self.close()
+
+    def _check(self) -> None:
+        if self.closed:
+            raise InterfaceError(
+                f"the {'connection' if self._is_closed else 'store'} is closed; open a new one"
+            )
+
+    def _run(self, text: str, parameters: Params) -> Any:
+        # Transaction control must not reach the session, where it would affect other connections.
+        verb = control_verb(text)
+        if verb == "commit":
+            return self.commit()
+        if verb == "rollback":
+            return self.rollback()
+        if not verb:
+            return self._target().sql(text, parameters, timeout_s=self.timeout_s)
+        if self.in_transaction:
+            raise ProgrammingError("a transaction is already open; commit or roll back before BEGIN")
+        self._transaction = self.store.begin(timeout_s=self.timeout_s)
+        return None
+
+    def _target(self) -> Any:
+        """Return the transaction for the next statement, or the session if it commits by itself."""
+        if self._transaction is None and not self._autocommit:
+            self._transaction = self.store.begin(timeout_s=self.timeout_s)
+        return self.store if self._transaction is None else self._transaction
+
+
+def _has_returning(text: str) -> bool:
+    return "returning" in text.lower() and any(token.is_word("returning") for token in Scanner(text).tokens)
+
+
+class ColumnDescription(NamedTuple):
+    """One item of ``Cursor.description``."""
+
+    name: str
+    type_code: DataType
+    display_size: None = None
+    internal_size: None = None
+    precision: int | None = None
+    scale: int | None = None
+    null_ok: None = None
+
+
+class Cursor:
+    """Executes statements and holds the last result. It is an iterator and a context manager.
+
+    Attributes
+    ----------
+    connection : Connection
+        The connection that created it.
+    description : tuple or None
+        Seven items per result column. The name, the `~crescando.DataType`, and a decimal's precision and
+        scale are set. None if the statement has no result set.
+    rowcount : int
+        The number of rows returned or written; -1 for other statements.
+    arraysize : int
+        The default size for `fetchmany`.
+    """
+
+    lastrowid = None
+
+    def __init__(self, connection: Connection) -> None:
+        self.connection = connection
+        self.arraysize = 1
+        self._is_closed = False
+        self._rows: Iterator[tuple[Any, ...]]
+        self._clear()
+
+    def execute(self, operation: str, parameters: Params = ()) -> Self:
+        """Execute one statement, with a sequence for ``?`` and ``$1`` or a mapping for ``:name``."""
+        self._start(operation)
+        with translated():
+            result = self.connection._run(operation, parameters)
+        if result is not None:
+            self._collect([result])
+        return self
+
+    def executemany(self, operation: str, seq_of_parameters: Iterable[Params]) -> Self:
+        """Execute a write for each parameter set: as one statement, or one by one if it has RETURNING."""
+        self._start(operation)
+        if not isinstance(seq_of_parameters, Iterable):
+            raise ProgrammingError(
+                f"expected an iterable of parameter sets, not {type(seq_of_parameters).__name__}"
+            )
+        connection = self.connection
+        try:
+            with translated():
+                if _has_returning(operation):
+                    self._collect(connection._run(operation, each) for each in seq_of_parameters)
+                else:
+                    self.rowcount = connection._target().sql_many(
+                        operation, seq_of_parameters, timeout_s=connection.timeout_s
+                    )
+        except errors.Error as error:
+            if self.rowcount > 0 and error.applied == "no" and not connection.in_transaction:
+                error.applied = "partial"
+            raise
+        return self
+
+    def fetchone(self) -> tuple[Any, ...] | None:
+        """Return the next row, or None after the last."""
+        return next(self._result(), None)
+
+    def fetchmany(self, size: int | None = None) -> list[tuple[Any, ...]]:
+        """Return up to `size` rows."""
+        try:
+            rows = islice(self._result(), self.arraysize if size is None else size)
+        except ValueError:
+            raise ProgrammingError("the fetch size must be a non-negative integer") from None
+        return list(rows)
+
+    def fetchall(self) -> list[tuple[Any, ...]]:
+        """Return the remaining rows."""
+        return list(self._result())
+
+    def setinputsizes(self, sizes: object) -> None:
+        """Do nothing, as PEP 249 permits."""
+
+    def setoutputsize(self, size: int, column: int | None = None) -> None:
+        """Do nothing; values are never truncated."""
+
+    def close(self) -> None:
+        """Discard the result and close the cursor."""
+        self._is_closed, self._rows = True, iter(())
+
+    def __iter__(self) -> Self:
+        return self
+
+    def __next__(self) -> tuple[Any, ...]:
+        return next(self._result())
+
+    def __enter__(self) -> Self:
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self.close()
+
+    def _check(self) -> None:
+        if self._is_closed:
+            raise InterfaceError("the cursor is closed; open a new one")
+        self.connection._check()
+
+    def _clear(self) -> None:
+        self.description: tuple[ColumnDescription, ...] | None = None
+        self.rowcount = -1
+        self._rows = iter(())
+
+    def _start(self, operation: str) -> None:
+        self._check()
+        self._clear()
+        if not isinstance(operation, str):
+            raise ProgrammingError(f"a statement must be a str, not {type(operation).__name__}")
+
+    def _collect(self, results: Iterable[Any]) -> None:
+        self.rowcount, answers = 0, []
+        for result in results:
+            if isinstance(result, Answer):
+                self.rowcount += len(result)
+                answers.append(result)
+            else:
+                self.rowcount += result.affected
+                if result.returned is not None:
+                    answers.append(result.returned)
+        if answers:
+            self.description = tuple(map(_described, answers[0].names, answers[0].types))
+            self._rows = chain.from_iterable(map(Answer.__iter__, answers))
+
+    def _result(self) -> Iterator[tuple[Any, ...]]:
+        self._check()
+        if self.description is None:
+            raise ProgrammingError("the cursor has no result set; execute a query, or add RETURNING")
+        return self._rows
+
+
+def _described(name: str, kind: DataType) -> ColumnDescription:
+    if kind.is_decimal:
+        return ColumnDescription(name, kind, precision=kind.precision, scale=kind.scale)
+    return ColumnDescription(name, kind)

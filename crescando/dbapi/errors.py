@@ -1,0 +1,106 @@
+"""The exceptions of PEP 249, and the translation of the store's errors into them."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator
+from contextlib import contextmanager
+
+from crescando import errors
+from crescando.engine.statement.functions import Cause
+
+_VIOLATIONS = (Cause.DUPLICATE_KEY.text, Cause.NULL_VALUE.text)
+_NULL_VIOLATION = re.compile(r"""['"] is (NOT NULL|not nullable)""")
+
+
+class Warning(UserWarning):
+    """The base class of the driver's warnings."""
+
+
+class UnenforcedConstraintWarning(Warning):
+    """The SQLAlchemy dialect omitted a constraint that the store cannot enforce."""
+
+
+class Error(errors.CrescandoError):
+    """The base class of the driver's errors. ``__cause__`` is the store's error, if there is one."""
+
+    applied: errors.Applied = "no"
+    """Whether the failed statement or commit took effect; see `crescando.errors.OperationError`."""
+
+
+class InterfaceError(Error):
+    """The connection, cursor or store is closed."""
+
+
+class DatabaseError(Error):
+    """The base class of errors in statements and transactions."""
+
+
+class DataError(DatabaseError):
+    """A value has the wrong type or is out of range, or an expression failed on a row."""
+
+
+class OperationalError(DatabaseError):
+    """The store is unavailable, refused the operation or did not complete it in time."""
+
+
+class ConflictError(OperationalError, errors.ConflictError):
+    """A concurrent change invalidated the transaction. Nothing was written; roll back and run it again."""
+
+
+class IntegrityError(DatabaseError):
+    """A write violates a primary key or NOT NULL constraint."""
+
+
+class InternalError(DatabaseError):
+    """An internal invariant was violated."""
+
+
+class ProgrammingError(DatabaseError):
+    """A statement, its parameters or another argument is invalid."""
+
+
+class NotSupportedError(DatabaseError):
+    """The statement uses a feature that the store lacks."""
+
+
+def _class_of(error: errors.CrescandoError) -> type[Error]:
+    match error:
+        case errors.ConflictError():
+            return ConflictError
+        case errors.TransactionTooLargeError():
+            return OperationalError
+        case errors.ClosedError():
+            return InterfaceError
+        case errors.LoadConflictError():
+            return IntegrityError
+        case errors.RowsRejectedError():
+            return IntegrityError if error.cause in _VIOLATIONS else DataError
+        case errors.TypeMismatchError():
+            return IntegrityError if _NULL_VIOLATION.search(str(error)) else DataError
+        case errors.ReadFailedError():
+            return DataError
+        case errors.NotSupportedError() | errors.KeyUpdateError():
+            return NotSupportedError
+        case errors.StatementError() | errors.SpecError():
+            return ProgrammingError
+        case errors.RefusedError() if error.reason.endswith("already exists"):
+            return ProgrammingError
+        case errors.InvariantError():
+            return InternalError
+    return OperationalError
+
+
+@contextmanager
+def translated() -> Iterator[None]:
+    """Raise the store's errors as those of PEP 249."""
+    try:
+        yield
+    except Error:
+        raise
+    except errors.CrescandoError as cause:
+        is_large = isinstance(cause, errors.TransactionTooLargeError)
+        hint = " (autocommit, or isolation_level='AUTOCOMMIT' in SQLAlchemy, commits each batch of rows)"
+        error = _class_of(cause)(f"{cause}{hint if is_large else ''}")
+        error.applied = getattr(cause, "applied", "no")
+        raise error from cause

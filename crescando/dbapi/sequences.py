@@ -1,0 +1,35 @@
+"""Integer keys for SQLAlchemy's autoincrement columns, from one counter row per table.
+
+Counters advance outside the caller's transaction; inside it, all concurrent inserts would conflict.
+"""
+
+from __future__ import annotations
+
+from functools import partial
+
+from crescando.client.sql.parsing import quote_name
+from crescando.dbapi.connection import Connection
+from crescando.errors import UnknownTableError
+from crescando.schema import TableSchema
+
+TABLE = "crescando_sequences"
+
+_CREATE = f"CREATE TABLE IF NOT EXISTS {TABLE} (table_id BIGINT PRIMARY KEY, last_key BIGINT NOT NULL)"
+_ADVANCE = (
+    f"INSERT INTO {TABLE} VALUES (:table, :at_least) ON CONFLICT (table_id) "
+    "DO UPDATE SET last_key = greatest(last_key + :n, :at_least) RETURNING last_key"
+)
+
+
+def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int) -> range:
+    """Reserve keys greater than `above`, all committed keys and all keys reserved before."""
+    sql = partial(connection.store.sql, timeout_s=connection.timeout_s)
+    [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
+    parameters = {"table": schema.id, "n": n_keys, "at_least": max(largest or 0, above) + n_keys}
+    try:
+        result = sql(_ADVANCE, parameters)
+    except UnknownTableError:
+        sql(_CREATE)
+        result = sql(_ADVANCE, parameters)
+    [(last,)] = result.rows()
+    return range(last - n_keys + 1, last + 1)

@@ -1,0 +1,332 @@
+"""The dialect under SQLAlchemy Core, the ORM and pandas."""
+
+import datetime as dt
+import enum
+import uuid
+from concurrent.futures import ThreadPoolExecutor
+from decimal import Decimal
+
+import pandas as pd
+import pytest
+import sqlalchemy as sa
+from sqlalchemy import orm
+
+import crescando
+from crescando import dbapi
+from crescando.dbapi.dialect import CrescandoDialect
+
+pytestmark = pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning", "error::crescando.dbapi.Warning")
+
+
+@pytest.fixture
+def engine(store):
+    engine = sa.create_engine("crescando://", connect_args={"database": store}, pool_pre_ping=True)
+    yield engine
+    engine.dispose()
+
+
+def create(engine, *items):
+    table = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True), *items)
+    table.create(engine)
+    return table
+
+
+@pytest.fixture
+def t(engine):
+    return create(engine, sa.Column("name", sa.String(20)))
+
+
+@pytest.mark.parametrize(
+    ("url", "arguments"),
+    [
+        ("/air?sync=os&storages=2", {"database": "air", "sync": "os", "storages": 2}),
+        ("//data/air?timeout_s=1.5", {"database": "/data/air", "timeout_s": 1.5}),
+        ("[::1]:1?host=127.0.0.1:2&tls=7", {"database": "crescando://[::1]:1,127.0.0.1:2", "tls": "7"}),
+    ],
+)
+def test_urls(url, arguments):
+    assert CrescandoDialect().create_connect_args(sa.make_url(f"crescando://{url}")) == ([], arguments)
+
+
+@pytest.mark.parametrize("url", ["me:pw@localhost:1", "localhost:1/air", "?storages=x", "?autocommit=false"])
+def test_invalid_urls(url):
+    with pytest.raises(sa.exc.ArgumentError):
+        sa.create_engine(f"crescando://{url}")
+
+
+def test_memory_outlives_the_pooled_connections_but_not_the_engine():
+    engine = sa.create_engine("crescando://", poolclass=sa.NullPool)
+    create(engine)
+    assert sa.inspect(engine).get_table_names() == ["t"]
+    engine.dispose()
+    assert sa.inspect(engine).get_table_names() == []
+    engine.dispose()
+
+
+def test_a_closed_store_is_replaced_and_dispose_releases_the_directory(tmp_path):
+    engine = sa.create_engine(f"crescando:///{tmp_path}/db?sync=os")
+    table = create(engine)
+    with engine.connect() as connection:
+        connection.connection.store.close()
+        with pytest.raises(sa.exc.InterfaceError):
+            connection.execute(table.select())
+    with engine.begin() as connection:
+        connection.execute(table.insert())
+    engine.dispose()
+    with crescando.open(tmp_path / "db") as store:
+        assert store.sql("SELECT id FROM t").rows() == [(1,)]
+
+
+Colour = enum.Enum("Colour", "red green")
+VALUES = [
+    (sa.Boolean, True),
+    (sa.SmallInteger, -7),
+    (sa.BigInteger, 2**63 - 1),
+    (sa.Float, 0.1),
+    (sa.Float(23), 0.5),
+    (sa.Double, 1e300),
+    (sa.Numeric(18, 4), Decimal("12345678901234.5678")),
+    (sa.Numeric(5, 2, asdecimal=False), 1.25),
+    (sa.Unicode(30), "it's 100% \\ :a ? é"),
+    (sa.LargeBinary, b"\0\xff'"),
+    (sa.Date, dt.date(2024, 2, 29)),
+    (sa.DateTime, dt.datetime(2024, 1, 2, 3, 4, 5, 6)),
+    (sa.TIMESTAMP, dt.datetime(1960, 1, 2)),
+    (sa.DateTime(timezone=True), dt.datetime.fromisoformat("2024-01-02T03:04:05+02:00")),
+    (sa.Time, dt.time(3, 4)),
+    (sa.Uuid, uuid.UUID(int=7)),
+    (sa.UUID, uuid.UUID(int=8)),
+    (sa.Enum(Colour), Colour.green),
+    (sa.Interval, dt.timedelta(days=-2, microseconds=1)),
+    (sa.JSON, {"a": [1, None]}),
+]
+
+
+def test_types_round_trip_and_are_reflected(engine, store):
+    columns = [sa.Column(f"c {at}%", kind) for at, (kind, _) in enumerate(VALUES)]
+    table, values = create(engine, *columns), [value for _, value in VALUES]
+    with engine.begin() as connection:
+        connection.execute(table.insert().values((1, *values)))
+        connection.execute(table.insert())
+    with engine.connect() as connection:
+        full, empty = connection.execute(sa.select(*columns).order_by(table.c.id))
+        assert [(type(x), x) for x in full] == [(type(x), x) for x in values]
+        assert set(empty) == {None}
+        query = sa.select(table.c.id).where(*(x == y for x, y in zip(columns, values[:-2], strict=False)))
+        assert connection.scalar(query) == 1
+        literal = query.compile(engine, compile_kwargs={"literal_binds": True})
+        assert connection.exec_driver_sql(str(literal)).scalar() == 1
+
+    store.sql('ALTER TABLE t ADD "qualify" TINYINT')
+    metadata = sa.MetaData()
+    metadata.reflect(engine)
+    assert list(metadata.tables) == ["t"]
+    metadata.tables["t"].to_metadata(metadata, name="Copy").create(engine)
+    copy = store.table("Copy").schema
+    assert (copy.columns, copy.primary_key) == (store.table("t").schema.columns, ("id",))
+    assert [sa.inspect(engine).has_table(name) for name in ("Copy", "copy", "COPY")] == [True, True, False]
+    with pytest.raises(sa.exc.NoSuchTableError):
+        sa.Table("missing", metadata, autoload_with=engine)
+
+
+def test_core_queries_agree_with_sqlite(engine, t):
+    key, name, other = t.c.id, t.c.name, t.alias()
+    ordered = sa.select(t).order_by(key)
+    counts = sa.select(name, sa.func.count().label("n")).group_by(name).cte()
+    conditions = [
+        key.in_([]),
+        name.not_in([]),
+        key.in_([1, 3]),
+        sa.tuple_(key, name).in_([(1, "ab")]),
+        sa.tuple_(key, name).in_([]),
+        name.contains("%", autoescape=True),
+        name.ilike("A%"),
+        name.is_distinct_from("ab"),
+        sa.false(),
+        sa.exists().where(other.c.id == key + 1),
+    ]
+    queries = [
+        *map(ordered.where, conditions),
+        ordered.offset(1),
+        ordered.limit(2).offset(1).with_for_update(),
+        ordered.add_columns(key / 2, key // 2, key % 2, -key, name + "x", sa.cast(key, sa.String)),
+        ordered.add_columns(sa.case((key > 1, "big"), else_=None), sa.func.rank().over(order_by=name)),
+        ordered.outerjoin(counts, counts.c.name == name).add_columns(counts.c.n),
+        sa.select((key % 2).label("odd"), sa.func.sum(key)).group_by("odd").order_by("odd"),
+        sa.select(odd := key % 2, sa.func.sum(key)).group_by(odd).order_by(odd),
+        sa.union(sa.select(key), sa.select(key + 1)).order_by("id"),
+    ]
+    sqlite = sa.create_engine("sqlite://")
+    t.create(sqlite)
+    with engine.connect() as ours, sqlite.connect() as theirs:
+        for connection in (ours, theirs):
+            connection.execute(t.insert(), [{"name": each} for each in ("ab", "5%", None, "ab")])
+        for _ in ("uncommitted", "committed"):
+            for query in queries:
+                assert ours.execute(query).all() == theirs.execute(query).all(), str(query)
+            ours.commit()
+    sqlite.dispose()
+
+
+def test_generated_keys(engine, store, t):
+    with engine.begin() as connection:
+        run = connection.execute
+        assert run(t.insert()).inserted_primary_key == (1,)
+        assert run(t.insert().values(id=None)).inserted_primary_key == (2,)
+        assert run(t.insert().values(id=10)).inserted_primary_key == (10,)
+        assert run(t.insert().returning(t), [{"name": "b"}, {"name": "a"}]).all() == [(11, "b"), (12, "a")]
+        rows = run(t.insert().values([{"name": "c"}, {"id": 20, "name": "d"}]).returning(t))
+        assert sorted(rows) == [(20, "d"), (21, "c")]
+    for change, key in (("DELETE FROM t", 22), ("INSERT INTO t (id) VALUES (99)", 100)):
+        store.sql(change)
+        with engine.begin() as connection:
+            assert connection.scalar(t.insert().returning(t.c.id)) == key
+    t.drop(engine)
+    t.create(engine)
+    with engine.begin() as connection:
+        assert connection.scalar(t.insert().returning(t.c.id)) == 1
+
+
+def test_concurrent_inserts_get_distinct_keys_without_conflicts(engine, store, t):
+    def insert(_):
+        with engine.begin() as connection:
+            return connection.execute(t.insert()).inserted_primary_key[0]
+
+    with ThreadPoolExecutor(4) as pool:
+        assert len(set(pool.map(insert, range(20)))) == store.table("t").count() == 20
+
+
+def test_autocommit_ends_when_the_connection_returns_to_the_pool(engine, store, t):
+    with engine.connect().execution_options(isolation_level="AUTOCOMMIT") as connection:
+        connection.execute(t.insert())
+    with engine.connect() as connection:
+        connection.execute(t.insert())
+    assert store.table("t").count() == 1
+
+
+def test_every_omitted_constraint_is_reported(engine):
+    with pytest.warns(dbapi.UnenforcedConstraintWarning) as caught:
+        create(
+            engine,
+            sa.Column("a", sa.Integer, sa.CheckConstraint("a > 0"), unique=True),
+            sa.Column("b", sa.ForeignKey("t.id", use_alter=True), unique=True, index=True),
+            sa.Column("c", sa.Integer, index=True),
+            sa.CheckConstraint("a < b"),
+        )
+    assert sorted(str(each.message).split(" is omitted")[0].split(": ")[1] for each in caught) == [
+        "CHECK (a < b)",
+        "CHECK (a > 0)",
+        "FOREIGN KEY(b) REFERENCES t (id)",
+        "UNIQUE (a)",
+        "UNIQUE (b)",
+    ]
+
+
+def test_a_server_default_is_refused(engine):
+    with pytest.raises(sa.exc.NotSupportedError, match="DEFAULT"):
+        create(engine, sa.Column("a", sa.Integer, server_default="1"))
+
+
+class Base(orm.DeclarativeBase):
+    pass
+
+
+class Shelf(Base):
+    __tablename__ = "shelf"
+    id: orm.Mapped[int] = orm.mapped_column("shelf no", primary_key=True)
+    label: orm.Mapped[str]
+    items: orm.Mapped[list["Item"]] = orm.relationship(back_populates="shelf", cascade="all, delete-orphan")
+
+
+class Item(Base):
+    __tablename__ = "item"
+    id: orm.Mapped[int] = orm.mapped_column(primary_key=True)
+    name: orm.Mapped[str | None]
+    added: orm.Mapped[dt.datetime] = orm.mapped_column(default=sa.func.now())
+    shelf_id: orm.Mapped[int] = orm.mapped_column(sa.ForeignKey(Shelf.id))
+    shelf: orm.Mapped[Shelf] = orm.relationship(back_populates="items")
+
+
+class Fridge(Shelf):
+    __tablename__ = "fridge"
+    id: orm.Mapped[int] = orm.mapped_column(sa.ForeignKey(Shelf.id), primary_key=True)
+    degrees: orm.Mapped[int]
+
+
+@pytest.fixture
+def session(engine):
+    with pytest.warns(dbapi.UnenforcedConstraintWarning, match="FOREIGN KEY"):
+        Base.metadata.create_all(engine)
+    with orm.Session(engine) as session:
+        session.add_all([Shelf(label="A", items=[Item(name="tea"), Item(name="cup")]), Shelf(label="B")])
+        session.commit()
+        yield session
+    Base.metadata.drop_all(engine)
+
+
+def test_orm_relationships(session, store):
+    cup = session.scalars(
+        sa.select(Item).join(Item.shelf).where(Shelf.label == "A", Item.name == "cup")
+    ).one()
+    cup.name = "mug"
+    session.get(Shelf, 2).items.append(Item(name="pot"))
+    assert session.query(Item).count() == 3
+    for load in (orm.joinedload, orm.selectinload, orm.subqueryload):
+        session.expire_all()
+        shelves = session.scalars(sa.select(Shelf).options(load(Shelf.items))).unique()
+        assert {x.label: {y.name for y in x.items} for x in shelves} == {"A": {"tea", "mug"}, "B": {"pot"}}
+    session.commit()
+    cup.shelf.items.remove(cup)
+    session.flush()
+    session.rollback()
+    session.delete(cup.shelf)
+    session.commit()
+    assert store.sql("SELECT id, name, shelf_id FROM item").rows() == [(3, "pot", 2)]
+
+
+def test_orm_bulk_statements(session):
+    added = session.scalars(sa.insert(Shelf).returning(Shelf), [{"label": "C"}, {"label": "D"}])
+    assert [each.id for each in added] == [3, 4]
+    session.execute(sa.insert(Shelf).values([{"label": "E"}, {"id": 7, "label": "F"}]))
+    session.execute(sa.insert(Shelf).values(id=9, label="G"))
+    session.execute(sa.insert(Fridge), [{"label": "H", "degrees": 4}, {"label": "I", "degrees": 5}])
+    session.execute(sa.update(Shelf), [{"id": 1, "label": "a"}, {"id": 2, "label": "b"}])
+    session.commit()
+    assert "".join(session.scalars(sa.select(Shelf.label).order_by(Shelf.id))) == "abCDFEGHI"
+    assert session.get(Fridge, 11).degrees == 5
+
+
+def test_orm_conflict(session, store):
+    session.get(Shelf, 1).label += "1"
+    store.sql("UPDATE shelf SET label = 'Z'")
+    with pytest.raises(sa.exc.OperationalError) as caught:
+        session.commit()
+    assert isinstance(caught.value.orig, dbapi.ConflictError)
+    session.rollback()
+    assert session.get(Shelf, 1).label == "Z"
+
+
+@pytest.mark.parametrize("options", [{}, {"method": "multi", "chunksize": 2}])
+def test_pandas(engine, options):
+    times = pd.to_datetime(["2024-01-02 03:04", None, "1999-12-31 00:00"])
+    frame = pd.DataFrame(
+        {
+            "Order No": [3, 1, 2],
+            "x (%)": [0.1, None, 2.0],
+            "end": ["007", None, ""],
+            "ok": [True, False, True],
+            "naive": times,
+            "aware": times.tz_localize("UTC"),
+        }
+    )
+    assert frame.to_sql("sales", engine, **options) == 3
+    for source in ("sales", "SELECT * FROM sales"):
+        found = pd.read_sql(source, engine, index_col="index").sort_index().rename_axis(None)
+        pd.testing.assert_frame_equal(found, frame)
+    with pytest.raises(ValueError, match="already exists"):
+        frame.to_sql("sales", engine)
+    frame.to_sql("sales", engine, if_exists="append", **options)
+    chunks = pd.read_sql("SELECT * FROM sales WHERE ok = ?", engine, params=(True,), chunksize=3)
+    assert list(map(len, chunks)) == [3, 1]
+    frame[["ok"]].to_sql("sales", engine, if_exists="replace", index=False, **options)
+    assert pd.read_sql_table("sales", engine).shape == (3, 1)
