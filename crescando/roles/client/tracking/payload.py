@@ -152,7 +152,7 @@ class Packing:
                     request.then[0].shape.table,
                     any(x.shape.may_grow for x in request.then),
                 )
-            elif request.order and request.load is None:
+            elif request.order and shape.kind is _READ:
                 payload, kind, table, grows = (
                     encode_call(CUT, request.order),
                     _READ_MESSAGE,
