@@ -1,0 +1,104 @@
+"""Transactions and feeds under seeded faults, and planted bugs that the serial replay must find."""
+
+from collections import Counter
+
+import numpy as np
+import pytest
+
+from crescando.client.serializable import commit
+from crescando.client.serializable.reads import Reads
+from crescando.roles.storage import change_log, validation
+from crescando.routing.ecast.application import Application
+from crescando.testing.runs import WORLDS
+from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
+from tests.scale import full_only, scaled
+
+pytestmark = pytest.mark.simulation
+
+attempt = WORLDS["transactions"].attempt
+
+
+@pytest.mark.parametrize("first", range(10, scaled(20, 110), 10))
+def test_seeds_are_correct(first):
+    counted = Counter()
+    for seed in range(first, first + 10):
+        verdict = attempt(seed)
+        assert verdict.is_correct, (seed, verdict.violations[:3])
+        counted.update(verdict.counted)
+    assert all(counted[name] for name in TRANSACTION_SITUATIONS), counted
+
+
+def test_a_seed_is_deterministic():
+    assert attempt(3) == attempt(3)
+
+
+def unchecked(is_skipped):
+    """Return a plant that commits without some reads."""
+
+    def plant(monkeypatch):
+        original = commit.commit
+
+        def planted(sender, overlays, writes, on_sent):
+            for overlay in overlays if writes else ():
+                overlay.reads.done = [x for x in overlay.reads.done if not is_skipped(x, overlay)]
+            return original(sender, overlays, writes, on_sent)
+
+        monkeypatch.setattr("crescando.client.serializable.desk.commit", planted)
+
+    return plant
+
+
+def is_of_written_row(read, overlay):
+    return any(key in overlay._rows for key in read.keys)
+
+
+def phantom(monkeypatch):
+    """Validate only reads that found rows."""
+    original = Reads._record
+
+    def record(self, read, digest, position):
+        original(self, read, digest, position)
+        if not digest and not read.keys:
+            self.done.pop()
+
+    monkeypatch.setattr(Reads, "_record", record)
+
+
+def purge_across_a_cut(monkeypatch):
+    """Let the surviving event take the place of the first that it replaces."""
+    original = change_log.latest
+
+    def latest(events, schema):
+        kept = original(events, schema)
+        np.copyto(kept.position, kept.purged, where=kept.purged >= 0)
+        return kept.with_purged(np.full(len(kept), -1))
+
+    monkeypatch.setattr(change_log, "latest", latest)
+
+
+def shared_scan_despite_overlap(monkeypatch):
+    monkeypatch.setattr(validation._Writes, "overlap", lambda self, read: False)
+
+
+def starved_of_votes(monkeypatch):
+    monkeypatch.setattr(Application, "lift_credit", lambda self, lift: None)
+
+
+PLANTS = {
+    "lost update": (unchecked(is_of_written_row), "serial"),
+    "write skew": (unchecked(lambda read, overlay: not is_of_written_row(read, overlay)), "serial"),
+    "phantom": (phantom, "serial"),
+    "purge across a cut": (purge_across_a_cut, "mirror"),
+    "shared scan": (shared_scan_despite_overlap, "serial"),
+    "starved": (starved_of_votes, ""),
+}
+
+
+@pytest.mark.parametrize(
+    "name", [*list(PLANTS)[:4], *(pytest.param(x, marks=full_only) for x in list(PLANTS)[4:])]
+)
+def test_a_planted_bug_is_found(name, monkeypatch):
+    plant, symptom = PLANTS[name]
+    plant(monkeypatch)
+    found = (each for seed in range(100) for each in attempt(seed).violations)
+    assert any(each.startswith(symptom) and "the run failed" not in each for each in found)
