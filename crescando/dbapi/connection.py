@@ -16,7 +16,10 @@ from crescando.client.sql.tokens import Scanner
 from crescando.client.store import Session
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
+from crescando.errors import StatementError
 from crescando.schema import DataType
+
+_UNBATCHABLE = "can take several sets of parameters"
 
 
 def connect(
@@ -183,6 +186,25 @@ class Connection:
         self._transaction = self.store.begin(timeout_s=self.timeout_s)
         return None
 
+    def _run_many(self, text: str, sets: list[Params]) -> int | list[Any]:
+        """Return the total row count, or the result of each set if they had to run separately."""
+        if control_verb(text):
+            raise ProgrammingError("executemany takes an INSERT, UPDATE or DELETE; use execute")
+        target = self._target()
+        try:
+            return int(target.sql_many(text, sets, timeout_s=self.timeout_s))
+        except StatementError as error:
+            # Only the planner knows which writes it can batch, and its refusal has no class of its own.
+            if _UNBATCHABLE not in str(error) or not _is_write(text):
+                raise
+
+        def run_each(transaction: Any) -> list[Any]:
+            return [transaction.sql(text, each, timeout_s=self.timeout_s) for each in sets]
+
+        if self.in_transaction:
+            return run_each(target)
+        return self.store.run_transaction(run_each, timeout_s=self.timeout_s)
+
     def _target(self) -> Any:
         """Return the transaction for the next statement, or the session if it commits by itself."""
         if self._transaction is None and not self._autocommit:
@@ -190,8 +212,10 @@ class Connection:
         return self.store if self._transaction is None else self._transaction
 
 
-def _has_returning(text: str) -> bool:
-    return "returning" in text.lower() and any(token.is_word("returning") for token in Scanner(text).tokens)
+def _is_write(text: str) -> bool:
+    tokens = Scanner(text).tokens
+    heads = tokens if tokens[0].is_word("with") else tokens[:1]
+    return any(token.is_word(verb) for token in heads for verb in ("insert", "update", "delete"))
 
 
 class ColumnDescription(NamedTuple):
@@ -241,25 +265,22 @@ class Cursor:
         return self
 
     def executemany(self, operation: str, seq_of_parameters: Iterable[Params]) -> Self:
-        """Execute a write for each parameter set: as one statement, or one by one if it has RETURNING."""
+        """Execute a write for each parameter set, and concatenate the rows of RETURNING.
+
+        Sets run as one statement, or one by one if the write has RETURNING or a subquery. In that case, an
+        error leaves the earlier sets in the open transaction. With autocommit, all sets commit or none.
+        """
         self._start(operation)
         if not isinstance(seq_of_parameters, Iterable):
             raise ProgrammingError(
                 f"expected an iterable of parameter sets, not {type(seq_of_parameters).__name__}"
             )
-        connection = self.connection
-        try:
-            with translated():
-                if _has_returning(operation):
-                    self._collect(connection._run(operation, each) for each in seq_of_parameters)
-                else:
-                    self.rowcount = connection._target().sql_many(
-                        operation, seq_of_parameters, timeout_s=connection.timeout_s
-                    )
-        except errors.Error as error:
-            if self.rowcount > 0 and error.applied == "no" and not connection.in_transaction:
-                error.applied = "partial"
-            raise
+        with translated():
+            result = self.connection._run_many(operation, list(seq_of_parameters))
+        if isinstance(result, int):
+            self.rowcount = result
+        else:
+            self._collect(result)
         return self
 
     def fetchone(self) -> tuple[Any, ...] | None:

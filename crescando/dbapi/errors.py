@@ -100,7 +100,9 @@ def translated() -> Iterator[None]:
         raise
     except errors.CrescandoError as cause:
         is_large = isinstance(cause, errors.TransactionTooLargeError)
-        hint = " (autocommit, or isolation_level='AUTOCOMMIT' in SQLAlchemy, commits each batch of rows)"
+        hint = (
+            " (with autocommit, or isolation_level='AUTOCOMMIT' in SQLAlchemy, each call commits by itself)"
+        )
         error = _class_of(cause)(f"{cause}{hint if is_large else ''}")
         error.applied = getattr(cause, "applied", "no")
         raise error from cause

@@ -114,6 +114,21 @@ def test_executemany(connection, autocommit):
     assert committed(connection) == {1: 200} | {i: i for i in range(4, 1000)}
 
 
+@pytest.mark.parametrize("autocommit", [False, True])
+def test_executemany_with_subqueries_or_returning(connection, autocommit):
+    connection.autocommit = autocommit
+    many = connection.executemany
+    assert many("INSERT INTO t SELECT ?, max(n) + 1 FROM t", iter([(2,), (3,)])).rowcount == 2
+    assert many("UPDATE t SET n = (SELECT max(n) FROM t) + 1 WHERE id = ?", [(1,), (2,)]).rowcount == 2
+    for other in ("SELECT ?", "CREATE TABLE u AS SELECT ? AS x"):
+        with pytest.raises(dbapi.ProgrammingError):
+            many(other, [(1,)])
+    with pytest.raises(dbapi.IntegrityError):
+        many("INSERT INTO t VALUES (?, 0) RETURNING id", [(4,), (1,), (5,)])
+    connection.commit()
+    assert committed(connection) == {1: 53, 2: 54, 3: 52} | ({} if autocommit else {4: 0})
+
+
 def test_description(connection):
     price, day = connection.execute("SELECT 1::decimal(5,2) AS price, current_date").description
     assert price == ("price", dbapi.NUMBER, None, None, 5, 2, None)
