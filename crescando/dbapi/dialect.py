@@ -53,7 +53,8 @@ class CrescandoDialect(default.DefaultDialect):
 
     name = "crescando"
     driver = "dbapi"
-    default_paramstyle = "qmark"
+    # With ?, the store cannot see that an expression with a parameter recurs in GROUP BY or ORDER BY.
+    default_paramstyle = "numeric_dollar"
 
     statement_compiler = compiler.StatementCompiler
     ddl_compiler = compiler.SchemaCompiler
@@ -77,6 +78,8 @@ class CrescandoDialect(default.DefaultDialect):
     insert_executemany_returning = insert_executemany_returning_sort_by_parameter_order = True
 
     def __init__(self, json_serializer: Any = None, json_deserializer: Any = None, **kw: Any) -> None:
+        # SQLAlchemy would otherwise prefer the driver's style to the dialect's default.
+        kw["paramstyle"] = kw.get("paramstyle") or self.default_paramstyle
         super().__init__(**kw)
         self._json_serializer, self._json_deserializer = json_serializer, json_deserializer
         self._memory = stores.private_memory()

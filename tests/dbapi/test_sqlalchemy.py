@@ -269,7 +269,8 @@ def test_orm_relationships(session, store):
         sa.select(Item).join(Item.shelf).where(Shelf.label == "A", Item.name == "cup")
     ).one()
     cup.name = "mug"
-    session.get(Shelf, 2).items.append(Item(name="pot"))
+    shelf = session.get(Shelf, 2)  # The session holds only a weak reference.
+    shelf.items.append(Item(name="pot"))
     assert session.query(Item).count() == 3
     for load in (orm.joinedload, orm.selectinload, orm.subqueryload):
         session.expire_all()
