@@ -8,11 +8,13 @@ import time
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from crescando import Answer, Session, TableSchema
+from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli.output import count_rows, print_data, print_table, printable
+from crescando.client.data.columns import text_column
 from crescando.client.sql.ddl import create_table_statement
 from crescando.client.sql.parsing import is_complete, split_statements
 from crescando.errors import StatementError, UnknownTableError
+from crescando.types import Position
 
 COMMANDS = {
     ".help": ("", "Show this list"),
@@ -94,6 +96,13 @@ class Interpreter:
         """Return the current schemas, including changes by other sessions."""
         return {name: self.session.table(name).schema for name in self.session.tables(timeout_s=timeout_s)}
 
+    def roll_back(self) -> bool:
+        """Roll back the open transaction, and return whether there was one."""
+        if not self.session.in_transaction:
+            return False
+        self.session.sql("ROLLBACK")
+        return True
+
     def _statement(self, statement: str) -> None:
         began, verb = time.perf_counter(), keyword(statement)
         try:
@@ -131,6 +140,14 @@ class Interpreter:
             print_table(answer, len(answer))
             print(f"({count_rows(len(answer))})")
 
+    def _list_tables(self) -> None:
+        names = self.session.tables()
+        if self.mode == "table":
+            for name in names:
+                print(printable(name))
+        else:
+            self._print(Answer.of(Position(0), ("name",), [text_column(DataType.STRING, names, None)]))
+
     def _dot_command(self, command: str) -> None:
         name, *arguments = command.rstrip("; \t").split()
         match name.lower(), *arguments:
@@ -139,8 +156,7 @@ class Interpreter:
                     print(f"{each + ' ' + usage:<22}{summary}")
                 print(_KEYS.replace(". ", ".\n"))
             case (".tables",):
-                for table in self.session.tables():
-                    print(table)
+                self._list_tables()
             case (".schema",) | (".schema", _):
                 schemas = self.schemas()
                 for table in [_resolve(each, tuple(schemas)) for each in arguments] or schemas:

@@ -106,9 +106,9 @@ def interact(interpreter: Interpreter, banner: str) -> None:
     keys, completer = KeyBindings(), SqlCompleter({})
     keys.add("enter", filter=~is_searching)(_enter)
     prompt = PromptSession[str](
-        "crescando> ",
+        lambda: "crescando*> " if interpreter.session.in_transaction else "crescando> ",
         multiline=True,
-        prompt_continuation="      ...> ",
+        prompt_continuation=lambda width, *_: "...> ".rjust(width),
         history=_history(),
         completer=completer,
         complete_while_typing=False,
@@ -127,4 +127,6 @@ def interact(interpreter: Interpreter, banner: str) -> None:
         except KeyboardInterrupt:
             continue
         except EOFError:
-            return
+            break
+    if interpreter.roll_back():
+        report("The open transaction was rolled back.")

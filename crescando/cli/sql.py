@@ -99,16 +99,21 @@ def _sql(parsed: argparse.Namespace) -> int:
             stack.callback(os.environ.pop, VARIABLE)
         store = stack.enter_context(open_target(parsed, create=creates))
         interpreter = Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows)
+        status = 0
         for number, (line, command) in enumerate(commands, 1):
             try:
                 interpreter.execute(command)
             except CrescandoError as error:
                 place = f"statement {number} (line {line}): " if len(commands) > 1 else ""
                 report(f"crescando: {place}{error}")
-                return 2
-            if interpreter.has_quit:
+                status = 2
+            if status or interpreter.has_quit:
                 break
-    return 0
+        if interpreter.roll_back():
+            hint = "" if status else "; end the script with COMMIT or ROLLBACK"
+            report(f"crescando: the open transaction was rolled back{hint}")
+            status = 2
+    return status
 
 
 def _shell(parsed: argparse.Namespace) -> int:

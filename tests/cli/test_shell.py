@@ -85,7 +85,10 @@ def test_a_session_in_a_pseudo_terminal(tmp_path):
         press(f"SELECT 1; {endless}; DROP TABLE numbers;\r", "Time:")
         press("\x03", prompt)
         press("SELECT sum(n) FROM numbers;\r", "4950", prompt)
-        press("\x04")
+        press("BEGIN;\r", "OK", prompt, "crescando*>")
+        press("COMMIT;\r", "OK", prompt, "crescando>")
+        press("BEGIN;\r", "OK", prompt, "crescando*>")
+        press("\x04", "The open transaction was rolled back.")
         assert shell.wait(60) == 0
     finally:
         shell.kill()

@@ -48,6 +48,22 @@ def test_standard_input(cli, command):
     assert (status, json.loads(out)) == (0, [{"s": "=a;b"}])
 
 
+@pytest.mark.parametrize(
+    ("end", "status", "n"), [("COMMIT", 0, 0), ("ROLLBACK", 0, 2), ("", 2, 2), (".quit", 2, 2), ("bad", 2, 2)]
+)
+def test_a_script_must_end_its_transaction(cli, end, status, n):
+    found, _, err = cli("sql", "--db", "db", SETUP, "BEGIN; DELETE FROM t", end)
+    assert (found, "the open transaction was rolled back" in err) == (status, bool(status))
+    assert len(json.loads(cli("sql", "--db", "db", "--json", QUERY)[1])) == n
+
+
+def test_tables_follows_the_output_mode(cli):
+    _, out, _ = cli("sql", "--json", ".tables", SETUP, ".tables", ".mode csv", ".tables")
+    empty, listed, *csv = out.replace("\r", "").splitlines()
+    assert (json.loads(empty), json.loads(listed)) == ([], [{"name": "t"}])
+    assert [line.strip('"') for line in csv] == ["name", "t"]
+
+
 def test_short_writes_lose_no_output(cli, monkeypatch):
     class Partial(io.BytesIO):
         def write(self, data):
