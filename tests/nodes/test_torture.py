@@ -14,9 +14,11 @@ import pytest
 
 from crescando.errors import RefusedError
 from crescando.protocol.requests import ReadInParts, ReadOutcome, WriteOutcome
+from crescando.testing.checks.workload import SCHEMA
 from crescando.types import Position, instance_of
 from tests.nodes.clusters import PATIENCE_S, free_ports, until
 from tests.nodes.torture.__main__ import WELL_MAX_S, WELL_P50_S, figures
+from tests.nodes.torture.bank import BANK
 from tests.nodes.torture.bulk import Loaded, rows_of
 from tests.nodes.torture.history import Asked, History
 from tests.nodes.torture.judging import Evidence, Replica, check_loads, judge
@@ -47,7 +49,7 @@ def test_a_killed_process_costs_no_write_and_no_right_answer(seen: Seen) -> None
     assert seen.found.counted["written"] > 50
     assert min(seen.found.counted[f"{level}_reads"] for level in ("sequential", "snapshot", "basic")) > 5
     assert seen.found.counted["replicas"] >= 12
-    assert min(seen.found.counted[what] for what in ("loads_shown", "extracts")) > 0
+    assert min(seen.found.counted[what] for what in ("loads_shown", "extracts", "transfers", "audits")) > 0
     # How fast that is, is measured where nothing else runs.
     assert [hit.fault for hit, _ in seen.first_s] == ["kill_storage"]
     assert math.isfinite(seen.first_s[0][1])
@@ -205,6 +207,41 @@ def test_two_operations_at_one_position_are_found(evidence: Evidence) -> None:
     assert any("all report position" in text for text in judge(with_asked(evidence, taken)).wrong)
 
 
+@pytest.mark.xdist_group("a torture")
+def test_a_torn_transfer_is_found(evidence: Evidence) -> None:
+    balances, receipts = evidence.balances, evidence.receipts
+    holder = next(each for each in balances.replicas if each.rows)
+    (key, balance), *others = holder.rows
+    for rows in (others, [(key, balance + 1), *others]):
+        assert replace(balances, replicas=[replace(holder, rows=rows)]).check(balances.rows)
+
+    gone = next(row for row in receipts.rows if evidence.books[0].transfers.get(row[0]) == "yes")
+    replicas = [replace(each, rows=[row for row in each.rows if row != gone]) for each in receipts.replicas]
+    found = judge(replace(evidence, receipts=replace(receipts, replicas=replicas)))
+    assert any(each.startswith("bank: ") for each in found.lost)
+    assert found.wrong == [f"bank: transfer {gone[0]} was wrongly reported as applied='yes'"]
+
+
+@pytest.mark.xdist_group("a torture")
+def test_wrong_audits_mirrors_and_commit_outcomes_are_found(evidence: Evidence) -> None:
+    first, *others = evidence.histories
+    books = first.books
+    (key, balance), *rest = books.audits[0]
+    torn = [(key, balance + 1), *rest]
+    position, rows = next(state for state in reversed(books.mirrors[SCHEMA.name]) if state[1])
+    planted = replace(
+        books,
+        transfers={evidence.receipts.rows[0][0]: "no"},
+        audits=[torn],
+        mirrors={BANK: [(position, torn)], SCHEMA.name: [(position, rows[1:])]},
+    )
+    assert judge(replace(evidence, histories=[replace(first, books=planted), *others])).wrong == [
+        f"bank: transfer {evidence.receipts.rows[0][0]} was wrongly reported as applied='no'",
+        *[f"bank: an audit or a mirror saw {torn}"] * 2,
+        f"mirror: holds {rows[1:]} at {position}, not {rows}",
+    ]
+
+
 def test_nothing_asked_for_is_nothing_shown() -> None:
     nothing = figures([Seen(1)])
     assert (nothing["acknowledged_writes_lost"], nothing["ok"]) == (0, False)
@@ -220,7 +257,7 @@ def test_nothing_asked_for_is_nothing_shown() -> None:
 )
 def test_a_cluster_that_heals_slowly_is_not_well(well_s: tuple[float, ...], is_ok: bool) -> None:
     seen = Seen(1, well_s=list(well_s))
-    seen.found.counted.update(written=1, loads_shown=1, extracts=1)
+    seen.found.counted.update(written=1, loads_shown=1, extracts=1, transfers=1, audits=1, mirror_batches=1)
 
     assert figures([seen])["ok"] is is_ok
 

@@ -61,6 +61,9 @@ def figures(seen: list[Seen]) -> dict[str, object]:
         "acknowledged_writes_lost": lost,
         "loads_shown": counted("loads_shown"),
         "extracts": counted("extracts"),
+        "transfers": counted("transfers"),
+        "audits": counted("audits"),
+        "mirror_batches": counted("mirror_batches"),
         "wrong_answers": wrong,
         "other_faults": other,
         "kills": len(kills),
@@ -78,7 +81,7 @@ def figures(seen: list[Seen]) -> dict[str, object]:
         and all(
             each.found.counted.get(what, 0) > 0
             for each in seen
-            for what in ("written", "loads_shown", "extracts")
+            for what in ("written", "loads_shown", "extracts", "transfers", "audits", "mirror_batches")
         )
         and (not kills or (statistics.median(kills) <= KILL_P50_S and max(kills) <= KILL_MAX_S))
         and (not hangs or max(hangs) <= HANG_MAX_S)

@@ -1,6 +1,6 @@
 """A client that asks for operations of all kinds, loads and extracts until it is told to stop.
 
-It writes down what it saw.
+It also runs bank transactions and mirrors, and records what it saw.
 
 ``python -m tests.nodes.torture.client URL CERTIFICATES NUMBER SEED FILE``: one line
 on standard output when it has begun; a line on standard input, or its end, stops it.
@@ -26,6 +26,7 @@ from crescando.errors import ClosedError, CrescandoError
 from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import FULL_RING
+from tests.nodes.torture.bank import Bank
 from tests.nodes.torture.bulk import CLIENTS, Bulk
 from tests.nodes.torture.history import Asked, History
 
@@ -136,6 +137,7 @@ def main() -> int:
     with crescando.connect(url, tls=certificates, client=name, connect_s=LAST_S) as store:
         load = Load(store.cluster, history, rng)
         bulk = Bulk(store.cluster, random.Random(f"{seed}/bulk"), first=int(number), stride=CLIENTS)
+        bank = Bank(store, f"{seed}/bank", first=int(number), stride=CLIENTS)
         threading.Thread(target=wait, name="stop", daemon=True).start()
         print("begun", flush=True)
         n_left = LAST_BURSTS
@@ -152,6 +154,7 @@ def main() -> int:
         end_s = time.monotonic() + LAST_S
         while load.n_open and time.monotonic() < end_s:
             time.sleep(0.02)
+        history.books = bank.stop()
         history.save(Path(file))
     return 0
 

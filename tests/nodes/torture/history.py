@@ -9,6 +9,7 @@ from pathlib import Path
 from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
 from crescando.testing.checks.workload import Step
 from crescando.types import ProcessId
+from tests.nodes.torture.bank import Books
 from tests.nodes.torture.bulk import Extracted, Loaded
 
 Outcome = ReadOutcome | WriteOutcome | Exception
@@ -61,6 +62,7 @@ class History:
     loads: list[Loaded] = field(default_factory=list)
     extracts: list[Extracted] = field(default_factory=list)
     failures: list[str] = field(default_factory=list)
+    books: Books = field(default_factory=Books)
 
     def save(self, path: Path) -> None:
         """Write it to a file, all of it or nothing."""

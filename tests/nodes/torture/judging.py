@@ -35,6 +35,7 @@ from crescando.testing.checks.judge import ConfigJudge, Judgement, judge_order
 from crescando.testing.checks.trace import Trace
 from crescando.testing.checks.workload import Model, Workload
 from crescando.types import KeyRange, ProcessId
+from tests.nodes.torture.bank import Books, Rows, balances_after, check_books, check_mirrors
 from tests.nodes.torture.bulk import Extracted, Fate, Loaded, Shown, rows_of
 from tests.nodes.torture.history import Asked, History
 from tests.nodes.torture.node import learned_in
@@ -49,6 +50,33 @@ class Replica:
     process: ProcessId
     key_range: KeyRange
     rows: list[tuple[int, ...]]
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """The final replicas of a table whose first column is its key."""
+
+    schema: TableSchema
+    replicas: list[Replica]
+
+    @property
+    def rows(self) -> Rows:
+        """The distinct rows of all replicas."""
+        return sorted({row for replica in self.replicas for row in replica.rows})
+
+    def check(self, expected: Rows) -> Violations:
+        """Check that each replica holds exactly the expected rows of its range."""
+        found: Violations = []
+        positions = {row: position_of(self.schema, row[0]) for row in expected}
+        for each in self.replicas:
+            low, high = each.key_range
+            held, wanted = Counter(each.rows), Counter(x for x in expected if low <= positions[x] <= high)
+            if held != wanted:
+                found.append(
+                    f"{self.schema.name}: {each.process} lacks {sorted(wanted - held)} in {each.key_range} "
+                    f"and has {sorted(held - wanted)} in excess"
+                )
+        return found
 
 
 @dataclass(slots=True)
@@ -67,6 +95,8 @@ class Evidence:
         Of the table that loads go to.
     loaded : list of Replica
         Of that table.
+    balances, receipts : Stored
+        The bank's tables.
     """
 
     spec: ClusterSpec
@@ -76,6 +106,13 @@ class Evidence:
     replicas: list[Replica]
     schema: TableSchema
     loaded: list[Replica]
+    balances: Stored
+    receipts: Stored
+
+    @property
+    def books(self) -> list[Books]:
+        """What each client observed of the bank and the mirrors."""
+        return [history.books for history in self.histories]
 
     @property
     def loads(self) -> list[Loaded]:
@@ -165,6 +202,9 @@ def judge(evidence: Evidence) -> Found:
     loads, extracts = evidence.loads, evidence.extracts
     found.lost += check_loads(loads, extracts, evidence.loaded, evidence.schema)
     found.wrong += check_extracts(q, evidence.workload, extracts, loads, told)
+    books, receipts = evidence.books, evidence.receipts.rows
+    found.lost += evidence.receipts.check(receipts) + evidence.balances.check(balances_after(receipts))
+    found.wrong += check_books(books, receipts) + check_mirrors(q, evidence.workload, books)
     found.other += _check_failures(evidence.histories)
     found.other += [
         f"answered: {each.client} waits for {each.token}, {each.step}, for ever"
@@ -194,6 +234,11 @@ def judge(evidence: Evidence) -> Found:
         **{f"loads_{fate}": sum(load.fate == fate for load in loads) for fate in get_args(Fate)},
         "extracts": len(extracts),
         "failed_rounds": sum(len(history.failures) for history in evidence.histories),
+        "transfers": len(receipts),
+        "unknown_transfers": sum(list(each.transfers.values()).count("unknown") for each in books),
+        "audits": sum(len(each.audits) for each in books),
+        "mirror_batches": sum(len(states) for each in books for states in each.mirrors.values()),
+        "mirror_resyncs": sum(each.resyncs for each in books),
     }
     return found
 

@@ -27,10 +27,10 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.testing.checks.workload import SCHEMA, Workload
 from crescando.types import ProcessId
 from tests.nodes.clusters import PATIENCE_S, free_ports, listens, until
-from tests.nodes.torture import bulk
+from tests.nodes.torture import bank, bulk
 from tests.nodes.torture.bulk import CLIENTS
 from tests.nodes.torture.history import History
-from tests.nodes.torture.judging import Evidence, Replica, read_learned
+from tests.nodes.torture.judging import Evidence, Replica, Stored, read_learned
 from tests.nodes.torture.node import FOLDER
 from tests.nodes.torture.relays import Relays
 
@@ -131,6 +131,7 @@ class Site:
         )
         for schema in (SCHEMA, bulk.SCHEMA):
             self.store.cluster.default.create_table(schema).result(PATIENCE_S)
+        bank.open_bank(self.store)
         for number in range(1, CLIENTS + 1):
             command = [
                 sys.executable,
@@ -231,12 +232,12 @@ class Site:
     def evidence(self) -> Evidence:
         """End the load, read every replica, and give what there is to be judged."""
         histories = self.stop_load()
-        replicas, loaded = (
+        replicas, loaded, balances, receipts = (
             [
                 Replica(process, key_range, self.cluster.read_replica(process, key_range, table).rows())
                 for process, key_range in self.cluster.replicas(table)
             ]
-            for table in (SCHEMA.name, bulk.SCHEMA.name)
+            for table in (SCHEMA.name, bulk.SCHEMA.name, bank.BANK, bank.RECEIPTS)
         )
         catalog = self.cluster.default.refresh_catalog().result(PATIENCE_S)
         return Evidence(
@@ -247,6 +248,8 @@ class Site:
             replicas,
             catalog[bulk.SCHEMA.name],
             loaded,
+            Stored(catalog[bank.BANK], balances),
+            Stored(catalog[bank.RECEIPTS], receipts),
         )
 
     def end(self) -> list[str]:
