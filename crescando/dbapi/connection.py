@@ -12,14 +12,12 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.sql.control import control_verb
+from crescando.client.sql.executor import UnbatchableError
 from crescando.client.sql.tokens import Scanner
 from crescando.client.store import Session
 from crescando.dbapi import errors, stores
 from crescando.dbapi.errors import InterfaceError, ProgrammingError, translated
-from crescando.errors import StatementError
 from crescando.schema import DataType
-
-_UNBATCHABLE = "can take several sets of parameters"
 
 
 def connect(
@@ -193,9 +191,8 @@ class Connection:
         target = self._target()
         try:
             return int(target.sql_many(text, sets, timeout_s=self.timeout_s))
-        except StatementError as error:
-            # Only the planner knows which writes it can batch, and its refusal has no class of its own.
-            if _UNBATCHABLE not in str(error) or not _is_write(text):
+        except UnbatchableError:
+            if not _is_write(text):
                 raise
 
         def run_each(transaction: Any) -> list[Any]:

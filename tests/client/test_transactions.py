@@ -91,7 +91,7 @@ def test_reads_are_refused_with_the_reason(session: Session) -> None:
         flights = writing.table("flights")
         flights.update("id = 1", {"delay": -1})
         for read in (flights.count, flights.select, flights.select_nowait, flights.prepare_select()):
-            with pytest.raises(errors.StatementError, match=r"writes only.*predicates"):
+            with pytest.raises(errors.StatementError, match=r"writes only.*run_transaction"):
                 read()
     assert [each.affected for each in writing.handle.result()] == [1]
     assert delays(session)[1] == -1

@@ -37,6 +37,7 @@ from crescando.protocol import messages as direct
 from crescando.protocol import migration as copying
 from crescando.protocol import pins as pinned
 from crescando.protocol.authorization import PERMITS, ROLES, SENDERS
+from crescando.protocol.feeds import Changed
 from crescando.protocol.requests import Explanation
 from crescando.routing.base import NotStable
 from crescando.routing.ecast import messages as ecast
@@ -164,6 +165,7 @@ MESSAGES: list[Any] = [
     description.FileContent(b"data", ("log-000001",)),
     description.ChangeRouters(remove=ProcessId("router", "r1", 1)),
     description.RoutersChanged("no router leads"),
+    Changed(3),
     description.Described("1", 4, 0.5, (), (), b"config", (description.Place("node", "r1", "127.0.0.1", 7),)),
     direct.Pong(1.5),
     direct.Forget((3, -4)),

@@ -288,9 +288,13 @@ class Executor:
         return desk.hand_out(StatementHandle(run, future))
 
 
+class UnbatchableError(StatementError):
+    """The statement cannot take several sets of parameters in one request."""
+
+
 def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
     if not isinstance(plan, Write) or plan.returning or not plan.is_immediate:
-        raise StatementError(
+        raise UnbatchableError(
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "
             "parameters; execute the statement once for each"
         )

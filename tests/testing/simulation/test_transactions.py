@@ -11,7 +11,7 @@ from crescando.roles.storage import change_log, validation
 from crescando.routing.ecast.application import Application
 from crescando.testing.runs import WORLDS
 from crescando.testing.simulation.transactions import TRANSACTION_SITUATIONS
-from tests.scale import full_only, scaled
+from tests.scale import scaled
 
 pytestmark = pytest.mark.simulation
 
@@ -84,21 +84,20 @@ def starved_of_votes(monkeypatch):
     monkeypatch.setattr(Application, "lift_credit", lambda self, lift: None)
 
 
+# Each search starts at a seed that is known to find the bug, and continues if the workload changes.
 PLANTS = {
-    "lost update": (unchecked(is_of_written_row), "serial"),
-    "write skew": (unchecked(lambda read, overlay: not is_of_written_row(read, overlay)), "serial"),
-    "phantom": (phantom, "serial"),
-    "purge across a cut": (purge_across_a_cut, "mirror"),
-    "shared scan": (shared_scan_despite_overlap, "serial"),
-    "starved": (starved_of_votes, ""),
+    "lost update": (unchecked(is_of_written_row), "serial", 21),
+    "write skew": (unchecked(lambda read, overlay: not is_of_written_row(read, overlay)), "serial", 5),
+    "phantom": (phantom, "serial", 0),
+    "purge across a cut": (purge_across_a_cut, "mirror", 17),
+    "shared scan": (shared_scan_despite_overlap, "serial", 16),
+    "starved": (starved_of_votes, "", 7),
 }
 
 
-@pytest.mark.parametrize(
-    "name", [*list(PLANTS)[:4], *(pytest.param(x, marks=full_only) for x in list(PLANTS)[4:])]
-)
+@pytest.mark.parametrize("name", PLANTS)
 def test_a_planted_bug_is_found(name, monkeypatch):
-    plant, symptom = PLANTS[name]
+    plant, symptom, first = PLANTS[name]
     plant(monkeypatch)
-    found = (each for seed in range(100) for each in attempt(seed).violations)
+    found = (each for seed in range(first, first + 100) for each in attempt(seed).violations)
     assert any(each.startswith(symptom) and "the run failed" not in each for each in found)
