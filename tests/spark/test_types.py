@@ -11,6 +11,7 @@ from pyspark.sql.pandas import types as pandas_types
 
 from crescando.errors import SpecError, TypeMismatchError, UnknownColumnError
 from crescando.schema import DECIMALS, ColumnDef, DataType, TableSchema
+from crescando.spark.options import write_options
 from crescando.spark.reading import arrow_schema
 from crescando.spark.types import (
     check_read,
@@ -238,3 +239,12 @@ def test_names_match_in_any_case_and_an_exact_match_wins():
     assert check_write(frame(Id="int", AB="int"), table, "update", None) == ("id", "AB")
     with pytest.raises(TypeMismatchError, match="ambiguous: write 'ab' or 'AB'"):
         check_read(frame(Ab="int"), table)
+
+
+def test_an_empty_partition_key_creates_a_keyless_table() -> None:
+    given = {"url": "crescando://127.0.0.1:1", "tls": "/certs", "table": "events"}
+    options = write_options({**given, "create_table": "true", "partition_key": ""})
+    frame = spark.StructType().add("id", "long").add("note", "string")
+    made = table_schema("events", frame, primary_key=options.primary_key, partition_key=options.partition_key)
+    assert (made.partition_key, made.primary_key) == ("", ())
+    assert [column.nullable for column in made.columns] == [True, True]
