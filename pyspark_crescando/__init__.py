@@ -9,6 +9,7 @@ from __future__ import annotations
 import uuid
 from collections.abc import Iterator, MutableMapping, Sequence
 from dataclasses import dataclass
+from importlib.util import find_spec
 from typing import Any
 
 from pyspark.sql.datasource import (
@@ -16,6 +17,7 @@ from pyspark.sql.datasource import (
     DataSourceArrowWriter,
     DataSourceReader,
     DataSourceStreamArrowWriter,
+    DataSourceStreamReader,
     InputPartition,
     WriterCommitMessage,
 )
@@ -24,8 +26,16 @@ from pyspark.sql.types import StructType
 from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
 from crescando.spark.catalog import declared_options, store_options, stored_options
+from crescando.spark.change_stream import ChangeStream, stream_schema
 from crescando.spark.environment import driver_defaults
-from crescando.spark.options import ReadOptions, WriteOptions, read_options, write_options
+from crescando.spark.options import (
+    ReadOptions,
+    WriteOptions,
+    is_stream,
+    read_options,
+    stream_options,
+    write_options,
+)
 from crescando.spark.reading import Piece, arrow_schema, look_up, pin_frame
 from crescando.spark.streaming import (
     Epoch,
@@ -42,7 +52,7 @@ __all__ = ["DefaultSource"]
 
 
 class DefaultSource(DataSource):
-    """A data source with snapshot reads and atomic writes."""
+    """A data source with snapshot reads, change streams and atomic writes."""
 
     def __init__(self, options: MutableMapping[str, str]) -> None:
         declared = declared_options(options)
@@ -59,6 +69,8 @@ class DefaultSource(DataSource):
 
     def schema(self) -> StructType:
         """Return the schema of a read that does not specify one."""
+        if is_stream(self.options) and not self.is_declaration:
+            return stream_schema(stream_options(self.options, defaults=self.defaults))
         options = read_options(self.options, defaults=self.defaults)
         schema = spark_schema(look_up(options), options.columns)
         if self.is_declaration:
@@ -73,7 +85,24 @@ class DefaultSource(DataSource):
                 "a read needs the option table; in CREATE TABLE ... USING crescando, omit the column list, "
                 "or Spark does not pass the options on"
             )
+        if is_stream(given):
+            raise SpecError(
+                f"the options changes, keep and retain_s do not apply to a batch read of table "
+                f"{given['table']!r}: use spark.readStream, or omit them"
+            )
         return Reader(read_options(given, defaults=self.defaults), schema, self.frame_id)
+
+    def streamReader(self, schema: StructType) -> DataSourceStreamReader:  # noqa: N802  # Spark's name.
+        """Return a reader of the table's changes."""
+        options = stream_options(self.options, defaults=self.defaults)
+        if find_spec("pyspark.sql.streaming.datasource") is None:
+            raise SpecError(
+                f"a streaming read of table {options.table!r} needs Spark 4.2 or newer, which passes the "
+                "checkpointed offset to the source: upgrade pyspark"
+            )
+        from pyspark_crescando.stream_reader import StreamReader
+
+        return StreamReader(ChangeStream(options, schema))
 
     def writer(self, schema: StructType, overwrite: bool) -> Writer:
         """Begin a load of these columns and return its writer."""

@@ -14,6 +14,7 @@ from collections.abc import Callable, Iterable, Mapping
 from dataclasses import dataclass
 from typing import Any, Literal, get_args
 
+from crescando.client.feeds.feed import RETAIN_S_MAX, RETAIN_S_MIN
 from crescando.errors import SpecError, nearest_name
 from crescando.registry import Choice, plugin
 from crescando.schema import Partition
@@ -23,9 +24,11 @@ from crescando.spark.files import shipped_name
 
 Write = Literal["insert", "upsert", "update", "delete", "overwrite"]
 Rule = Literal["fail", "keep", "replace"]
+Keep = Literal["latest", "all"]
 
 LOAD_LEASE_S = 3600.0
 READ_LEASE_S = 600.0
+RETAIN_S = 600.0
 
 CLIENT = "app"
 
@@ -61,6 +64,19 @@ class ReadOptions:
     where: str | None = None
     columns: tuple[str, ...] | None = None
     lease_s: float = READ_LEASE_S
+    timeout_s: float | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class StreamOptions:
+    """The options of a change stream: `keep` and `retain_s` as for `Table.subscribe`, others as for reads."""
+
+    place: Place
+    table: str
+    where: str | None = None
+    columns: tuple[str, ...] | None = None
+    keep: Keep = "latest"
+    retain_s: float = RETAIN_S
     timeout_s: float | None = None
 
 
@@ -175,6 +191,8 @@ _COMMON: dict[str, Callable[[str, object], Any]] = {
     "timeout_s": _seconds,
 }
 _READ = {**_COMMON, "where": _text}
+_STREAM_ONLY = {"changes": _boolean, "keep": _one_of(get_args(Keep)), "retain_s": _seconds}
+_STREAM = {name: check for name, check in _READ.items() if name != "lease_s"} | _STREAM_ONLY
 _WRITE = {
     **_COMMON,
     "write": _one_of(get_args(Write)),
@@ -197,8 +215,38 @@ def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | N
     SpecError
         Naming the first that is wrong, unknown or missing.
     """
-    parsed = _parsed(given, _READ, "a read", _WRITE, defaults)
+    parsed = _parsed(given, _READ, "a read", _WRITE | _STREAM, defaults)
     return ReadOptions(_place(parsed), **parsed)
+
+
+def is_stream(given: Mapping[str, object]) -> bool:
+    """Return whether any option applies only to change streams."""
+    return any(name.lower() in _STREAM_ONLY for name in given)
+
+
+def stream_options(
+    given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None
+) -> StreamOptions:
+    """Check the options of a change stream; `defaults` is as for `write_options`.
+
+    Raises
+    ------
+    SpecError
+        Naming the first option that is invalid, unknown or missing.
+    """
+    parsed = _parsed(given, _STREAM, "a streaming read", _READ | _WRITE, defaults)
+    # Spark asks for the schema without reporting whether the read is a stream.
+    if not parsed.pop("changes", False):
+        raise SpecError(
+            f"a streaming read of table {parsed['table']!r} needs the option changes=true; for a batch "
+            "read, omit the options changes, keep and retain_s"
+        )
+    if not RETAIN_S_MIN <= parsed.get("retain_s", RETAIN_S) <= RETAIN_S_MAX:
+        raise SpecError(
+            f"option retain_s must be between {RETAIN_S_MIN:.0f} and {RETAIN_S_MAX:.0f} seconds, "
+            f"not {parsed['retain_s']:g}"
+        )
+    return StreamOptions(_place(parsed), **parsed)
 
 
 def write_options(
@@ -219,7 +267,7 @@ def write_options(
     SpecError
         Naming the first that is wrong, unknown or missing.
     """
-    parsed = _parsed(given, _WRITE, "a write", _READ, defaults)
+    parsed = _parsed(given, _WRITE, "a write", _READ | _STREAM, defaults)
     confirmed = parsed.pop("confirm_overwrite", None)
     place = _place(parsed)
     write = parsed.setdefault("write", "overwrite" if overwrites else "insert")

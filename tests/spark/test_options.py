@@ -8,7 +8,15 @@ import pytest
 
 from crescando.errors import SpecError
 from crescando.spark.connections import Place
-from crescando.spark.options import LOAD_LEASE_S, ReadOptions, WriteOptions, read_options, write_options
+from crescando.spark.options import (
+    LOAD_LEASE_S,
+    ReadOptions,
+    StreamOptions,
+    WriteOptions,
+    read_options,
+    stream_options,
+    write_options,
+)
 
 NEEDED = {"url": "crescando://127.0.0.1:1", "tls": "/certs", "table": "flights"}
 PLACE = Place("crescando://127.0.0.1:1", "/certs", "app")
@@ -108,3 +116,23 @@ def test_a_write_that_is_told_nonsense_says_so(extra: dict[str, str], overwrites
 def test_column_names_may_be_quoted():
     options = read_options({**NEEDED, "columns": "dep time , `a,b` ,` c``d`"})
     assert options.columns == ("dep time", "a,b", " c`d")
+
+
+def test_stream_options_are_parsed() -> None:
+    given = {**NEEDED, "Changes": "True", "where": "id > 5", "keep": "ALL", "retain_s": "60"}
+    assert stream_options(given) == StreamOptions(PLACE, "flights", "id > 5", keep="all", retain_s=60.0)
+
+
+@pytest.mark.parametrize(
+    ("extra", "message"),
+    [
+        ({"changes": None}, "table 'flights' needs the option changes=true"),
+        ({"keep": "last"}, "did you mean 'latest'"),
+        ({"retain_s": "0.5"}, "retain_s must be between 1 and 604800 seconds, not 0.5"),
+        ({"lease_s": "5"}, "option 'lease_s' does not apply to a streaming read"),
+        ({"retain": "5"}, "did you mean 'retain_s'"),
+    ],
+)
+def test_invalid_stream_options_are_rejected(extra: dict[str, str | None], message: str) -> None:
+    with pytest.raises(SpecError, match=message):
+        stream_options({**NEEDED, "changes": "true", **extra})
