@@ -50,6 +50,7 @@ class Mirror:
     def __init__(self, folder: Path) -> None:
         self.folder = folder
         self.seen: Counter[str] = Counter()
+        self.position = -1
 
     def current(self) -> Path:
         """Return the directory of the latest complete version."""
@@ -57,7 +58,8 @@ class Mirror:
 
     def apply(self, changes: DataFrame, batch_id: int) -> None:
         """Write a new version, then switch to it atomically."""
-        counts: dict[str, int] = {row[0]: row[1] for row in changes.groupBy("_change").count().collect()}
+        summary = changes.groupBy("_change").agg({"*": "count", "_position": "max"}).collect()
+        counts: dict[str, int] = {row["_change"]: row["count(1)"] for row in summary}
         if not counts:
             return
         rows = changes.where("_change = 'upsert'").select(*COLUMNS)
@@ -72,6 +74,7 @@ class Mirror:
         for old in set(self.folder.glob("batch-*")) - {version}:
             shutil.rmtree(old)
         self.seen.update(counts)
+        self.position = max(row["max(_position)"] for row in summary)
 
 
 def departures(n_flights: int) -> list[dict[str, Any]]:
@@ -139,8 +142,10 @@ def run(spark: SparkSession, folder: Path, n_flights: int = N_FLIGHTS) -> int:
             query = sink.start()
             try:
                 wait_until(query, lambda: mirror.seen["remove"] > 0)
-                n_writes = finish()
-                query.processAllAvailable()
+                n_writes = finish() + 1
+                # The feed lags the table, so an idle trigger does not prove that it has caught up.
+                last = table.upsert([flights[0] | {"dep_delay": 9_999}]).result().position
+                wait_until(query, lambda: mirror.position >= last)
             finally:
                 query.stop()
         report(f"restarted it from the checkpoint and received {dict(mirror.seen)}")
