@@ -348,12 +348,20 @@ class Session:
         """Like `run_transaction`, for an ``async`` function that awaits its statements' handles."""
         self._desk.check_usable()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        return await retrying_async(
-            self._desk, lambda desk: function(SerializableTransaction(desk, self.table)), seconds
-        )
+
+        def call(desk: TransactionDesk) -> Awaitable[T]:
+            value = function(SerializableTransaction(desk, self.table))
+            if not inspect.isawaitable(value):
+                raise StatementError("the function is not asynchronous; use run_transaction(function)")
+            return value
+
+        return await retrying_async(self._desk, call, seconds)
 
     def begin(self, *, timeout_s: float | None = None) -> SerializableTransaction:
-        """Begin a serializable transaction that the caller commits, and retries after `ConflictError`."""
+        """Begin a serializable transaction that the caller commits, and retries after `ConflictError`.
+
+        `timeout_s` applies to each statement and to the commit; the transaction itself has no deadline.
+        """
         self._desk.check_usable()
         desk = TransactionDesk(self._desk, checked_timeout(timeout_s, self._desk.timeout_s))
         return SerializableTransaction(desk, self.table)

@@ -4,10 +4,12 @@
 from __future__ import annotations
 
 import warnings
+from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import Double, bindparam, cast, exc
+from sqlalchemy import BindParameter, Double, Interval, bindparam, cast, exc
 from sqlalchemy.sql import compiler
+from sqlalchemy.types import TypeEngine
 
 from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.errors import UnenforcedConstraintWarning
@@ -71,12 +73,31 @@ class StatementCompiler(compiler.SQLCompiler):
         # SQLAlchemy's cast to NUMERIC would overflow for large divisors.
         return f"{self.process(binary.left, **kw)} / {self.process(cast(binary.right, Double), **kw)}"
 
+    def visit_add_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
+        operands = (self.process(_as_interval(each), **kw) for each in (binary.left, binary.right))
+        return compiler.OPERATORS[operator].join(operands)
+
+    visit_sub_binary = visit_add_binary
+
     def visit_json_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         raise exc.CompileError(
             "crescando stores JSON as a string and cannot index it; select the whole value"
         )
 
     visit_json_path_getitem_op_binary = visit_json_getitem_op_binary
+
+
+class _IntervalLiteral(TypeEngine[timedelta]):
+    def literal_processor(self, dialect: Any) -> Any:
+        return lambda value: f"INTERVAL '{value // timedelta(microseconds=1)} microseconds'"
+
+
+def _as_interval(operand: Any) -> Any:
+    """Render a timedelta as a literal at execution, because the store has no interval parameters."""
+    if isinstance(operand, BindParameter) and isinstance(operand.type, Interval):
+        operand = operand.render_literal_execute()
+        operand.type = _IntervalLiteral()
+    return operand
 
 
 class SchemaCompiler(compiler.DDLCompiler):

@@ -184,6 +184,7 @@ def test_missing_changes_lead_to_a_snapshot(store, monkeypatch, cause):
             *((capture, "CAPTURED_MAX") if cause == "capture" else (subscription, "BUFFER_BYTES")), 1
         )
         with store.table("t").subscribe() as witness:
+            next(witness)
             for _ in range(2):
                 store.sql("UPDATE t SET n = n + 1")
                 next(witness)
@@ -235,6 +236,19 @@ def test_a_feed_that_cannot_continue_raises(store, statement, error):
         store.session("other").sql(statement)
         with pytest.raises(error):
             feed.poll(WAIT_S)
+
+
+def test_a_feed_that_follows_a_failed_one_does_not_wait_for_the_next_poll(store, monkeypatch):
+    monkeypatch.setattr("crescando.client.feeds.tap.POLL_S", 2 * WAIT_S)
+    failed = store.table("t").subscribe("n > 0")
+    next(failed)
+    store.sql("ALTER TABLE t RENAME n TO m")
+    with pytest.raises(errors.UnknownColumnError):
+        failed.poll(WAIT_S)
+    with store.table("t").subscribe() as feed:
+        next(feed)
+        store.sql("DELETE FROM t WHERE id = 1")
+        assert feed.poll(WAIT_S).removed.rows() == [(1,)]
 
 
 def test_closing_ends_iteration_and_the_thread(store):

@@ -227,10 +227,12 @@ def test_an_exception_rolls_back_and_propagates_only_after_consistent_reads(stor
 def test_an_unread_error_fails_the_commit(store):
     def function(tx):
         tx.table("t").delete("id = 2")
-        tx.table("t").insert([(3, 0), (1, 0)])
+        handles.append(tx.table("t").insert([(3, 0), (1, 0)]))
 
+    handles = []
     with pytest.raises(errors.RowsRejectedError) as caught:
         store.run_transaction(function)
+    assert id(handles[0]) not in store._desk.unread.held, "the error would be logged as well"
     assert (caught.value.applied, held(store)) == ("no", {1: 50, 2: 0})
 
 
@@ -308,6 +310,7 @@ def test_misuse(store):
         (lambda: store.sql("COMMIT"), "no transaction is open"),
         (lambda: store.sql("BEGIN READ ONLY"), "not supported"),
         (lambda: store.run_transaction(coroutine), "run_transaction_async"),
+        (lambda: asyncio.run(store.run_transaction_async(id)), "not asynchronous"),
         (lambda: store.run_transaction(lambda tx: tx.commit()), "ends its transaction itself"),
         (lambda: store.run_transaction(lambda tx: tx.sql("ROLLBACK")), "inside this transaction"),
         (lambda: store.run_transaction(lambda tx: tx.sql("DROP TABLE t")), "DDL"),

@@ -331,3 +331,15 @@ def test_pandas(engine, options):
     assert list(map(len, chunks)) == [3, 1]
     frame[["ok"]].to_sql("sales", engine, if_exists="replace", index=False, **options)
     assert pd.read_sql_table("sales", engine).shape == (3, 1)
+
+
+def test_a_timedelta_is_added_as_an_interval(engine):
+    events = sa.Table("events", sa.MetaData(), sa.Column("at", sa.DateTime))
+    events.create(engine)
+    noon = dt.datetime(2013, 1, 1, 12)
+    with engine.begin() as connection:
+        connection.execute(events.insert(), {"at": noon})
+        # The second and third executions use the cached statements.
+        for step in (dt.timedelta(days=1), dt.timedelta(hours=-3, microseconds=5), dt.timedelta()):
+            query = sa.select(events.c.at + step, events.c.at - step, step + events.c.at)
+            assert connection.execute(query).all() == [(noon + step, noon - step, noon + step)]

@@ -56,7 +56,7 @@ class Tap:
         self._members: dict[Subscription, None] = {}
         self._groups: list[Group] | None = None
         self._joining: list[Subscription] = []
-        self._is_running = self._is_woken = False
+        self._is_running = self._is_woken = self._is_armed = False
         self._alarm: Promise[None] = Promise()
         self._lease, self._renew_at_s, self._terms = b"", 0.0, (0.0, False)
         self._table_id = -1
@@ -106,8 +106,9 @@ class Tap:
             left_s = (rested_s if self._is_woken else poll_s) - time.monotonic()
             with self.lock:
                 members, self._joining = self._joining, []
-            if is_full := left_s <= _EARLY_S or self._desk.is_closed:
-                self._is_woken = False
+            # Only a cut makes the store signal the next change, and a snapshot alone involves none.
+            if is_full := left_s <= _EARLY_S or self._desk.is_closed or bool(members and not self._is_armed):
+                self._is_woken = self._is_armed = False
                 if not (members := self._open_members()):
                     return
             try:
@@ -216,7 +217,7 @@ class Tap:
                 for each in members:
                     each.lose()
             raise
-        began_s = time.monotonic()
+        began_s, self._is_armed = time.monotonic(), True
         parts = [Events(piece.columns) for piece in outcome.pieces if len(piece)]
         self._distribute(Events.join(parts) if parts else None, schema, outcome.position, members)
         return time.monotonic() - began_s

@@ -81,8 +81,9 @@ def commit(
 def _check_size(steps: Sequence[Request], bytes_max: int) -> None:
     if len(steps) >= STEPS_MAX:
         raise TransactionTooLargeError(
-            f"a transaction can have at most {STEPS_MAX - 1:,} statements that do not address rows by "
-            f"primary key, not {len(steps):,}; nothing was written: combine them, or split the transaction"
+            f"a commit can have at most {STEPS_MAX - 1:,} operations, not {len(steps):,} (one for each "
+            "statement that does not address rows by primary key, and a few per table for all that do); "
+            "nothing was written: combine statements, or split the transaction"
         )
     n_bytes = sum(bytes_of_all(getattr(each.parameters, "values", each.parameters)) for each in steps)
     if n_bytes > bytes_max:

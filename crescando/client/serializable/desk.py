@@ -19,7 +19,6 @@ from crescando.client.execution.backend import Flight
 from crescando.client.execution.dispatcher import Desk, Source
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
-from crescando.client.execution.unread import UnreadWrites, Write
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.commit import commit, validate
@@ -102,11 +101,6 @@ class _Flight:
         yield from self.outcome_steps()
 
 
-class _Unlogged(UnreadWrites):
-    def discard(self, write: Write) -> None:
-        """Do nothing: the commit raises unread errors."""
-
-
 class TransactionDesk(Desk):
     """A desk that records reads and buffers writes.
 
@@ -122,7 +116,7 @@ class TransactionDesk(Desk):
 
     def __init__(self, home: Desk, timeout_s: float, left_s: Callable[[], float] | None = None) -> None:
         super().__init__(home.backend, timeout_s)
-        self.statements, self.unread = home.statements, _Unlogged(home.backend)
+        self.statements = home.statements
         self.is_retried = left_s is not None
         self._home, self._left_s = home, left_s
         self._sender = Sender(home)
@@ -175,7 +169,9 @@ class TransactionDesk(Desk):
 
     def hand_out(self, handle: V) -> V:
         """Record SQL statements that run in workers, for which the commit must wait."""
-        if not isinstance(handle, (ReadHandle, WriteHandle)):
+        if isinstance(handle, WriteHandle):
+            handle._mark_read()  # The commit raises unread errors, so the session need not log them.
+        elif not isinstance(handle, ReadHandle):
             self._deferred.append(handle)
         return handle
 
