@@ -169,8 +169,8 @@ class StorageLimits:
         Time a basic read waits for the replica to reach the log position that its session has already
         seen.
     vote_s : float
-        Time a commit waits for the votes of other storage processes before it is aborted. Must stay
-        well below ``router.max_lag_s``.
+        Time a commit waits for the votes of other storage processes before it is aborted. Must exceed
+        the longest scan cycle, or such commits never succeed, and stay well below ``router.max_lag_s``.
     feed_bytes : int
         Maximum size of the changes kept for change feeds. Feeds that need older ones resynchronize.
     feed_purge_bytes : int

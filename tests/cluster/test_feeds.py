@@ -185,7 +185,8 @@ def test_missing_changes_lead_to_a_snapshot(store, monkeypatch, cause):
         )
         with store.table("t").subscribe() as witness:
             next(witness)
-            for _ in range(2):
+            # A reader that has just polled accepts one batch of any size.
+            for _ in range(1 if cause == "capture" else 2):
                 store.sql("UPDATE t SET n = n + 1")
                 next(witness)
     mirror.catch_up()

@@ -51,7 +51,7 @@ class Certifier:
         self.n_commits = self.n_aborts = 0
         self.held: Admitted[Any] | None = None
         """The rest of a cycle that has paused; it begins with the commit at which it did."""
-        self._me, self._vote_s = me, vote_s
+        self._me, self.vote_s = me, vote_s
         self._waiting, self._reporter, self._multicast = waiting, reporter, multicast
         self._last_position = -1
         self._tallies: dict[int, tuple[Certified, Scope, dict[KeyRange, int]]] = {}
@@ -74,7 +74,7 @@ class Certifier:
         """When the commit at which execution has paused is abandoned."""
         head = self._head
         is_due = head is not None and head.is_waiting and head.position > self._abandoned
-        return self._since_s + self._vote_s if is_due else None
+        return self._since_s + self.vote_s if is_due else None
 
     def take(
         self, certificate: Certificate, steps: Sequence[Operation], config: StoreConfig, n_bytes: int

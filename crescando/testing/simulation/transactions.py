@@ -12,7 +12,7 @@ import msgspec
 from crescando.engine.base import Engine
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
-from crescando.spec import ClusterSpec, Durability
+from crescando.spec import ClusterSpec, Durability, StorageLimits
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.held import answered
 from crescando.testing.checks.serial import Attempt, Point, View, check_serial
@@ -135,6 +135,9 @@ class _Run:
             world.later(self._rng.uniform(0.1, 0.8 * SPAN_S), world.administer)
         world.time.run_until(world.time.now_s() + SPAN_S, events_max=EVENTS_MAX)
         world.heal()
+        # A vote timeout below the cycle time is a fault too: it aborts every commit that needs votes.
+        for storage in world.storages().values():
+            storage.certifier.vote_s = StorageLimits().vote_s
         history.is_ending = True
         found += self._wait(self._is_finished, "a transaction or a ring change is still pending")
         if not found:
