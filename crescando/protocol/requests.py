@@ -297,7 +297,7 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     """Of a step of an atomic load: what it is; the shape tells the table and nothing else."""
     order: bytes = b""
     """Of such a step when it can be ordered: what its message says, instead of shape and parameters.
-    Also the certificate of a commit, whose steps are all in `then`, and the cut of a feed, which is a read."""
+    Also the certificate of a commit, whose steps are all in `then`, and the cut of a feed (a read)."""
     is_config: bool = False
     """Whether that is a configuration message."""
     schema: TableSchema | None = None

@@ -6,7 +6,6 @@ from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
 import numpy as np
-import pyarrow as pa
 
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.errors import SpecError
@@ -14,6 +13,7 @@ from crescando.schema import TableSchema
 from crescando.spark.types import spark_schema
 
 if TYPE_CHECKING:
+    import pyarrow as pa
     from pyspark.sql.types import StructType
 
 CHANGE, POSITION = "_change", "_position"
@@ -49,6 +49,8 @@ def change_schema(table: TableSchema, columns: Sequence[str] | None) -> StructTy
 
 def change_rows(batches: Sequence[ChangeBatch], schema: pa.Schema) -> pa.Table:
     """Return the rows of feed batches, in the order in which they apply."""
+    import pyarrow as pa
+
     parts = [schema.empty_table()]
     for batch in batches:
         if batch.is_snapshot:
@@ -63,6 +65,8 @@ def rewound_rows(
     snapshot: ChangeBatch, undone: Sequence[ChangeBatch], position: int, schema: pa.Schema
 ) -> pa.Table:
     """Return a keyless table's snapshot at an earlier position, by undoing the batches since then."""
+    import pyarrow as pa
+
     names = schema.names[:-2]
     terms = [(snapshot.upserts, 1)]
     terms += [term for batch in undone for term in ((batch.upserts, -1), (batch.removed, 1))]
@@ -87,10 +91,14 @@ def chunks(rows: pa.Table) -> list[pa.RecordBatch]:
 
 
 def _marker(position: int, schema: pa.Schema) -> pa.Table:
+    import pyarrow as pa
+
     return _labeled(pa.table({CHANGE: [None]}), "snapshot", position, schema)
 
 
 def _labeled(rows: pa.Table, change: str, position: int, schema: pa.Schema) -> pa.Table:
+    import pyarrow as pa
+
     n, present = len(rows), set(rows.column_names)
     columns = [
         rows[field.name].cast(field.type) if field.name in present else pa.nulls(n, field.type)

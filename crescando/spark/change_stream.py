@@ -18,8 +18,6 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Literal
 
-import pyarrow as pa
-
 from crescando.client.feeds.feed import Feed
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.table import Table
@@ -31,6 +29,7 @@ from crescando.spark.options import StreamOptions
 from crescando.spark.reading import arrow_schema, condition
 
 if TYPE_CHECKING:
+    import pyarrow as pa
     from pyspark.sql.types import StructType
 
 WAIT_S = 0.1

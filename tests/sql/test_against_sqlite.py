@@ -8,6 +8,7 @@ from contextlib import closing
 import pytest
 
 import crescando
+from crescando.client.sql.translate import NAME_MAX
 from tests.scale import scaled
 
 
@@ -31,7 +32,7 @@ def both(store, monkeypatch):
                 rows, expected = sorted(rows, key=repr), sorted(expected, key=repr)
             assert rows == expected, text[:300]
             if isinstance(result, crescando.Answer):
-                assert result.names == tuple(each[0] for each in cursor.description), text
+                assert result.names == tuple(each[0][:NAME_MAX] for each in cursor.description), text
             else:
                 assert (result.affected,) == lite.execute("SELECT changes()").fetchone(), text[:300]
 

@@ -35,7 +35,7 @@ def store(shared):
 
 
 UNSUPPORTED = {
-    "BEGIN": "BEGIN",
+    "BEGIN READ ONLY": "not supported",
     "CREATE UNIQUE INDEX i ON t (a)": "CREATE UNIQUE INDEX",
     "CREATE TEMP TABLE u (a INT)": "CREATE TEMP TABLE",
     "CREATE TABLE u (a INT UNIQUE)": "UNIQUE",

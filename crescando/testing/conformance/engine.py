@@ -9,6 +9,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from crescando.engine.base import Engine, Image, Partials, PinnedTables, Results, Rows, Strips
+from crescando.engine.changes import HAS_AFTER, HAS_BEFORE, Captured
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.kv import KvEngine
 from crescando.engine.parallel import IN_TURN
@@ -66,7 +67,12 @@ def check_engine(engine: Choice, *, seeds: Iterable[int] = range(3), node: str =
         offered = capabilities(subject)
         run = _Lockstep(subject, Workload(seed))
         required = {"execution": run.execution, "catalog": run.catalog, "key ranges": run.key_ranges}
-        optional = {"pins": run.pins, "bulk load": run.bulk_load, "migration": run.migration}
+        optional = {
+            "change capture": run.change_capture,
+            "pins": run.pins,
+            "bulk load": run.bulk_load,
+            "migration": run.migration,
+        }
         checks = (
             required | {"statistics": run.statistics} | {k: v for k, v in optional.items() if k in offered}
         )
@@ -137,6 +143,12 @@ class _Lockstep:
         _compare(
             "rows and bytes > 0", *([(each["rows"], each["bytes"] > 0)] for each in self._call("statistics"))
         )
+
+    def change_capture(self) -> None:
+        for tables in (list(self._workload.schemas), [1], []):
+            self._call("capture", tables)
+            self._churn()
+            _compare("take_changes()", *map(_net_changes, self._call("take_changes")))
 
     def pins(self) -> None:
         schemas = dict(self._workload.schemas)
@@ -217,6 +229,17 @@ def _compare(what: str, found: Iterable[object], expected: Iterable[object]) -> 
 
 def _rows(columns: Sequence[Column]) -> list[tuple[Any, ...]]:
     return list(zip(*(column.to_list() for column in columns), strict=True))
+
+
+def _net_changes(captured: Iterable[Captured]) -> list[tuple[Any, ...]]:
+    """Return how many copies of each row every write adds or removes."""
+    net: Counter[tuple[int, int, str]] = Counter()
+    for table, events in ((each.table, each.events) for each in captured if each.events is not None):
+        for side, weight in ((HAS_BEFORE, -1), (HAS_AFTER, 1)):
+            rows = zip(events.position.tolist(), events.has(side), _rows(events.image(side)), strict=True)
+            for position, exists, row in rows:
+                net[table, position, repr(row)] += weight if exists else 0
+    return [(*key, n) for key, n in net.items() if n]
 
 
 def _facts(batch: Iterable[Results]) -> Iterator[tuple[Any, ...]]:

@@ -101,7 +101,7 @@ def contents(table):
 
 
 def test_conformance(start):
-    assert check_engine(engine(start()), seeds=[0]) == {"migration", "pins", "bulk load"}
+    assert check_engine(engine(start()), seeds=[0]) == {"migration", "pins", "bulk load", "change capture"}
 
 
 def test_flights_embedded_through_moves(start):

@@ -14,7 +14,12 @@ from tests.scale import scaled
 
 @pytest.mark.parametrize("engine", ["scan", Stored])
 def test_complete_engines_pass(engine):
-    assert check_engine(engine, seeds=range(scaled(2, 30))) == {"migration", "pins", "bulk load"}
+    assert check_engine(engine, seeds=range(scaled(2, 30))) == {
+        "migration",
+        "pins",
+        "bulk load",
+        "change capture",
+    }
 
 
 def test_an_engine_without_capabilities_passes():
@@ -85,6 +90,7 @@ BUGS = {
     "pins live rows": ("pins", "pin", live_pin),
     "commits the wrong attempt": ("bulk load", "execute", rewriting(other_attempt, LoadStep)),
     "loses staged rows in a move": ("migration", "image", short_image),
+    "captures nothing": ("change capture", "take_changes", lambda self: []),
     "adopts nothing": ("migration", "adopt", lambda self, other: None),
     "has a constant digest": ("migration", "digest", lambda self, table, key_range: b""),
 }
