@@ -15,6 +15,8 @@ from crescando.consensus.base import (
     Reconfiguration,
 )
 from crescando.consensus.membership import Change
+from crescando.consensus.multipaxos.plugin import MultiPaxos
+from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.plugin import ConsensusContext, Payloads
 from crescando.consensus.quorum import Membership
 from crescando.process import Declaration
@@ -30,6 +32,8 @@ __all__ = [
     "ConsensusContext",
     "Declaration",
     "Membership",
+    "MultiPaxos",
+    "PaxosTiming",
     "Payloads",
     "ReadRounds",
     "Reconfiguration",

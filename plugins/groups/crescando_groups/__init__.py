@@ -1,0 +1,1 @@
+"""Group messaging with ordering guarantees."""

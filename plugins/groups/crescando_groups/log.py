@@ -1,0 +1,187 @@
+"""A replicated log among some members, on crescando's Multi-Paxos."""
+
+from __future__ import annotations
+
+from collections import deque
+from collections.abc import Callable, Sequence
+from functools import cache, reduce
+from operator import or_
+from typing import Any, Generic, TypeVar
+
+import msgspec
+
+from crescando.consensus import ConsensusContext, Membership, MultiPaxos, PaxosTiming, Payloads
+from crescando.types import ProcessId
+from crescando_groups.context import Channel, Context, encode
+
+V = TypeVar("V")
+
+BATCH_BYTES = 1 << 20
+
+
+class Entry(msgspec.Struct, frozen=True, array_like=True, gc=False):
+    """A submitted value, numbered per member so that a resubmission is decided only once."""
+
+    origin: str
+    number: int
+    value: bytes
+
+
+class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
+    """The value of one consensus instance, and a submission to the leader."""
+
+    entries: tuple[Entry, ...]
+
+    @property
+    def n_bytes(self) -> int:
+        """The size that Multi-Paxos counts against its retention limit."""
+        return sum(len(each.value) + 64 for each in self.entries)
+
+
+class Log(Generic[V]):
+    """Orders the values that its members submit, while a majority of them is alive.
+
+    Every value of a correct member is decided exactly once, in the order of submission.
+
+    Parameters
+    ----------
+    context : Context
+    name : str
+    members : sequence of str
+        They include this member; the first is the first leader.
+    kind : type
+        The msgspec type of the values.
+    on_decided : callable
+        Receives the values of each instance. All members see the same calls.
+    """
+
+    def __init__(
+        self,
+        context: Context,
+        name: str,
+        members: Sequence[str],
+        kind: Any,
+        on_decided: Callable[[list[V]], None],
+    ) -> None:
+        self._context, self._on_decided = context, on_decided
+        self._decode = msgspec.msgpack.Decoder(kind).decode
+        self._ids = {member: ProcessId("member", member, 1) for member in members}
+        timing = PaxosTiming(
+            heartbeat_s=context.settings.heartbeat_s,
+            election_s=context.settings.suspicion_s,
+            minimum=len(members),  # The membership is fixed.
+            window=64,
+            lag=1 << 16,
+            lag_bytes=context.settings.backlog_bytes,
+        )
+        membership = Membership(0, tuple(self._ids.values()))
+        self._paxos = MultiPaxos(ConsensusContext(self._ids[context.me], membership, context.rng, timing))
+        self._paxos.on_start(context.now_s)
+        self._channel: Channel[Any] = context.channel(name, _packets(), self._receive, is_reliable=False)
+        self._mine: deque[Entry] = deque()
+        self._n_submitted = self._n_forwarded = 0
+        self._target: object = None
+        self._queue: deque[Entry] = deque()
+        self._decided = dict.fromkeys(members, 0)
+        self._is_touched = True
+        self._wake_at_s: float | None = None
+        context.steps.append(self._step)
+        context.on_connection.append(self._on_connection)
+
+    @property
+    def leader(self) -> str | None:
+        """The presumed leader."""
+        leader = self._paxos.leader
+        return None if leader is None else leader.node
+
+    def submit(self, value: V) -> None:
+        """Have a value decided, retrying across leader changes."""
+        self._n_submitted += 1
+        self._mine.append(Entry(self._context.me, self._n_submitted, encode(value)))
+        self._is_touched = True
+        self._context.again()
+
+    def _on_connection(self, peer: str, is_connected: bool) -> None:
+        if peer in self._ids:
+            notify = self._paxos.on_connected if is_connected else self._paxos.on_disconnected
+            notify(self._ids[peer], self._context.now_s)
+            self._is_touched = True
+            if peer == self.leader:
+                self._target = None
+
+    def _receive(self, peer: str, packet: Any) -> None:
+        if peer not in self._ids:
+            return
+        self._is_touched = True
+        if not isinstance(packet, Batch):
+            self._paxos.on_message(self._ids[peer], packet, self._context.now_s)
+        elif self._paxos.is_leader:
+            self._queue.extend(each for each in packet.entries if each.origin == peer)
+
+    def _step(self) -> float | None:
+        paxos, context = self._paxos, self._context
+        if not self._is_touched and (self._wake_at_s is None or context.now_s < self._wake_at_s):
+            return self._wake_at_s
+        self._is_touched = False
+        self._forward()
+        while self._queue and paxos.can_propose():
+            paxos.propose(_batch(self._queue))
+        out = paxos.flush(context.now_s)
+        for peer, packet in out.send:
+            self._channel.send((peer.node,), packet)
+        for peer in out.snapshot_for:
+            paxos.provide_snapshot(peer, paxos.learned, 0)
+        if out.stop or out.install:
+            context.stopped = out.stop or "it fell too far behind its group's log"
+            return None
+        for _, batch in out.learned:
+            if values := [self._decode(each.value) for each in self._new(batch)]:
+                self._on_decided(values)
+        if out.learned and paxos.is_leader and not paxos.n_open and not self._queue:
+            paxos.begin_round(context.now_s)  # Followers would otherwise learn with the next heartbeat.
+        if out.learned or self._target != (paxos.leader, paxos.ballot):
+            self._is_touched = True
+            context.again()
+        self._wake_at_s = out.wake_at_s
+        return out.wake_at_s
+
+    def _forward(self) -> None:
+        target = self._paxos.leader, self._paxos.ballot
+        if target != self._target:
+            self._target, self._n_forwarded = target, 0
+        if not self._paxos.is_leader:
+            self._queue.clear()
+        if target[0] is not None and self._mine and self._n_forwarded < self._n_submitted:
+            unsent = deque(each for each in self._mine if each.number > self._n_forwarded)
+            self._n_forwarded = self._n_submitted
+            while unsent:
+                self._channel.send((target[0].node,), _batch(unsent))
+
+    def _new(self, batch: Batch | None) -> list[Entry]:
+        """Skip duplicates, and entries after a gap, which their origin submits again."""
+        entries = []
+        for entry in batch.entries if batch else ():
+            if entry.number == self._decided[entry.origin] + 1:
+                self._decided[entry.origin] += 1
+                entries.append(entry)
+                if entry.origin == self._context.me:
+                    self._mine.popleft()
+        return entries
+
+
+def _batch(queue: deque[Entry]) -> Batch:
+    entries, n_bytes = [], 0
+    while queue and n_bytes < BATCH_BYTES:
+        entries.append(queue.popleft())
+        n_bytes += len(entries[-1].value) + 64
+    return Batch(tuple(entries))
+
+
+@cache
+def _packets() -> Any:
+    payloads = Payloads(Batch, int, Batch, _same, _same)
+    return reduce(or_, (each.message for each in MultiPaxos.messages(payloads)), Batch)
+
+
+def _same(value: Any) -> Any:
+    return value
