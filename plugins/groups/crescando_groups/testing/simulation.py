@@ -27,7 +27,7 @@ _decode = msgspec.msgpack.Decoder(Frame).decode
 class Network:
     """One-way delays within and between groups, each varied by the share `jitter`.
 
-    All connections from one group to another share `bytes_per_s`.
+    All connections from one group to the others share `bytes_per_s`.
     """
 
     local_s: float = 0.0001
@@ -93,7 +93,7 @@ class Simulation(Generic[G]):
         self._connections: dict[tuple[str, str], int] = {}
         self._cuts: Counter[tuple[str, str]] = Counter()
         self._arrival_s: dict[tuple[str, str], float] = {}
-        self._free_s: dict[tuple[str, str], float] = {}
+        self._free_s: dict[str, float] = {}
         self._wake_s = dict.fromkeys(self.members, float("inf"))
         self._reads_at_s = dict.fromkeys(self.members, 0.0)
         for pair in combinations(topology.members, 2):
@@ -200,8 +200,8 @@ class Simulation(Generic[G]):
         groups, sent_s = (self.topology.group_of[me], self.topology.group_of[peer]), self.now_s
         self.link_bytes[groups] += len(data)
         if groups[0] != groups[1]:
-            sent_s = max(sent_s, self._free_s.get(groups, 0.0)) + len(data) / self.network.bytes_per_s
-            self._free_s[groups] = sent_s
+            sent_s = max(sent_s, self._free_s.get(groups[0], 0.0)) + len(data) / self.network.bytes_per_s
+            self._free_s[groups[0]] = sent_s
         at_s = max(sent_s + self._delay_s(me, peer), self._arrival_s.get((me, peer), 0.0))
         self._arrival_s[me, peer] = at_s
         self.at(at_s, partial(self._arrive, me, peer, self._connections[me, peer], data))

@@ -1,0 +1,1 @@
+"""The group protocols and the hierarchical broadcast, in virtual time."""
