@@ -1,0 +1,91 @@
+"""The part of a round-based protocol that runs within one group."""
+
+from __future__ import annotations
+
+from collections import deque
+
+from crescando_groups.context import Context
+from crescando_groups.contract import GroupMulticast, Message
+from crescando_groups.log import Log
+from crescando_groups.rounds.exchange import Exchange
+from crescando_groups.rounds.schedule import Schedule
+
+Value = Message | int
+"""A message, the marker r that seals the group's bundle r, or the marker -r that delivers its round."""
+
+
+class RoundProtocol(GroupMulticast):
+    """Executes the group's log, whose markers fix the order of local messages relative to rounds.
+
+    A local message is delivered at its position in the log; any other joins the next bundle. Execution
+    waits at a delivery marker until the round is complete. Without a schedule, rounds do not overlap and
+    the marker that seals a bundle also delivers its round.
+
+    Attributes
+    ----------
+    n_sealed, n_delivered : int
+        The bundles that this group has sent, and those whose round it has delivered.
+    """
+
+    guarantees = frozenset({"integrity", "validity", "uniform", "total", "acyclic"})
+
+    def __init__(self, context: Context, exchange: Exchange, schedule: Schedule | None) -> None:
+        super().__init__(context)
+        self.exchange, self._schedule = exchange, schedule
+        self.n_sealed = self.n_delivered = 0
+        self._decided: deque[Value] = deque()
+        self._bundle: list[Message] = []
+        self._last_seal = self._last_delivery = 0
+        members = context.topology.groups[context.group]
+        self._log: Log[Value] = Log(context, "log", members, Value, self._decided.extend)
+        context.steps.append(self._step)
+
+    def send(self, message: Message) -> None:
+        """Submit a message to this group's log, whatever its destinations."""
+        self._log.submit(message)
+
+    def _step(self) -> float | None:
+        while self._decided:
+            if not self._execute(self._decided[0]):
+                return None
+            self._decided.popleft()
+        return self._submit_markers() if self._log.leader == self.context.me else None
+
+    def _execute(self, value: Value) -> bool:
+        """Apply a value unless it must wait. Markers that successive leaders repeat have no effect."""
+        schedule, now_s = self._schedule, self.context.now_s
+        if isinstance(value, Message):
+            (self.ready if value.to == (self.context.group,) else self._bundle).append(value)
+            return True
+        if value > self.n_sealed:
+            self.n_sealed += 1
+            bundle, self._bundle = self._bundle, []
+            self.exchange.send(bundle)
+            if schedule:
+                schedule.on_sealed(now_s)
+        if (-value if schedule else value) > self.n_delivered:
+            if (messages := self.exchange.collect()) is None:
+                if schedule:
+                    schedule.on_blocked(now_s)
+                return False
+            self.n_delivered += 1
+            self.ready.extend(messages)
+            if schedule:
+                schedule.on_delivered(now_s)
+        return True
+
+    def _submit_markers(self) -> float | None:
+        schedule, now_s, wakes = self._schedule, self.context.now_s, []
+        if self._last_seal <= self.n_sealed and (self._bundle or self.exchange.is_wanted):
+            if schedule and now_s < schedule.seal_at_s:
+                wakes.append(schedule.seal_at_s)
+            else:
+                self._last_seal = self.n_sealed + 1
+                self._log.submit(self._last_seal)
+        if schedule and self._last_delivery <= self.n_delivered:
+            if now_s < schedule.deliver_at_s:
+                wakes.append(schedule.deliver_at_s)
+            else:
+                self._last_delivery = self.n_delivered + 1
+                self._log.submit(-self._last_delivery)
+        return min(wakes, default=None)
