@@ -33,7 +33,7 @@ from crescando.protocol.authorization import ROLES
 from crescando.transport.causes import words_of
 from crescando.transport.credentials import REVOKED_FILE, FileCredentials, check_private
 from crescando.transport.handshake import CLUSTER
-from crescando.transport.identity import ADMINISTRATOR, SCHEME, Identity, identity_of, is_name
+from crescando.transport.identity import ADMINISTRATOR, MEMBER, SCHEME, Identity, identity_of, is_name
 
 AUTHORITY_FILE = "authority.pem"
 AUTHORITY_KEY_FILE = "authority.key.pem"
@@ -294,10 +294,11 @@ class Authority:
 
     def _identity(self, name: str) -> Identity:
         identity = identity_of(f"{SCHEME}{self.cluster}/{name}")
-        if identity is None or identity.role not in (*ROLES, ADMINISTRATOR):
+        roles = (*ROLES, MEMBER)
+        if identity is None or identity.role not in (*roles, ADMINISTRATOR):
             raise CredentialsError(
                 repr(name),
-                f"a process name must be role/node, where role is one of {', '.join(ROLES)} and node "
+                f"a process name must be role/node, where role is one of {', '.join(roles)} and node "
                 "consists of letters, digits, dots, hyphens and underscores",
             )
         return identity

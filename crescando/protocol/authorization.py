@@ -137,7 +137,7 @@ def _is_free(payload: bytes) -> bool:
 
 
 ROLES = (ROUTER, STORAGE, SUPER, CLIENT, NODE)
-"""Every role there is; no other one gets a certificate or a session."""
+"""The roles of a store's processes; no other role can connect to a store."""
 
 
 def permits_of(declarations: Iterable[Declaration]) -> dict[tuple[str, str], tuple[type, ...]]:

@@ -23,6 +23,9 @@ SCHEME = "crescando://"
 ADMINISTRATOR = "admin"
 """No role of a process but a right: whoever is ``client/x`` and ``admin/x`` may administer the cluster."""
 
+MEMBER = "member"
+"""The role of a participant in group messaging. No process of a store accepts it as a peer."""
+
 NAME_CHARACTERS_MAX = 63
 
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX - 1}}}")
