@@ -1,0 +1,15 @@
+"""The errors that this package adds to those of crescando."""
+
+from __future__ import annotations
+
+from crescando.errors import ClosedError, DeadlineError
+
+
+class BlockedError(DeadlineError):
+    """Flow control held a message back until the timeout. The message was not sent."""
+
+    applied = "no"
+
+
+class StoppedError(ClosedError):
+    """The member has stopped permanently, for example because it was expelled. The message says why."""
