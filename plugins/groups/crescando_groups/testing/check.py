@@ -4,17 +4,21 @@ from __future__ import annotations
 
 import random
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
 from functools import partial
-from typing import Any
+from typing import Any, cast
 
 from crescando.testing.conformance import ConformanceError
-from crescando_groups.contract import GroupMulticast
+from crescando_groups.contract import GroupMulticast, View
+from crescando_groups.semantic import Enumeration, ItemAnnotator, OperationAnnotator, SemanticMulticast
 from crescando_groups.settings import Settings
-from crescando_groups.testing.checkers import LIVENESS, SAFETY, Checker, History
+from crescando_groups.testing import checkers, semantic_checkers
+from crescando_groups.testing.checkers import Checker, History
 from crescando_groups.testing.simulation import Network, Simulation
 from crescando_groups.topology import Topology
 
+SAFETY = checkers.SAFETY | semantic_checkers.SAFETY
+LIVENESS = checkers.LIVENESS | semantic_checkers.LIVENESS
 SPAN_S, SETTLE_S = 1.0, 60.0
 SIZES = ((3,), (3, 3), (3, 1, 1), (1, 1, 1), (3, 3, 1), (2, 3, 1), (1, 1, 1, 1), (3, 1, 3, 1), (5,))
 
@@ -37,6 +41,8 @@ def run_seed(
     """Run one seed and return its violations, each prefixed with the guarantee's name."""
     rng, covered = random.Random(f"{seed}/scenario"), Counter() if covered is None else covered
     sizes = zip("abcd", rng.choice(SIZES), strict=False)
+    if issubclass(protocol, SemanticMulticast):
+        options.setdefault("buffer", rng.choice((1, 4, 8, 20)))
     simulation = Simulation(
         Topology({group: [f"{group}{n}" for n in range(size)] for group, size in sizes}),
         partial(protocol, **options),
@@ -44,16 +50,25 @@ def run_seed(
         network=Network(rng.choice((0.001, 0.02)), rng.choice((0.02, 0.1)), jitter=0.9),
         settings=Settings(window=rng.choice((4, 256))),
     )
-    _schedule_messages(simulation, protocol, rng)
+    if is_semantic := "semantic_validity" in protocol.guarantees:
+        _schedule_annotated_messages(simulation, rng)
+    else:
+        _schedule_messages(simulation, protocol, rng)
     _schedule_faults(simulation, protocol, rng, covered)
     simulation.run(SPAN_S)
 
-    def violations(checkers: dict[str, Checker]) -> list[str]:
-        served = protocol.serves(simulation.topology, simulation.alive)
+    def violations(table: dict[str, Checker]) -> list[str]:
+        served, stale = protocol.serves(simulation.topology, simulation.alive), False
+        if "view_synchrony" in protocol.guarantees:
+            served, stale = _in_last_view(simulation, served)
         history = History(simulation, served)
-        names = sorted(protocol.guarantees & checkers.keys())
-        found = [f"{name}: {each}" for name in names for each in checkers[name](history)]
-        blocked = [me for me in sorted(served) if simulation.unsent[me] and checkers is LIVENESS]
+        names = sorted(protocol.guarantees & table.keys())
+        found = [f"{name}: {each}" for name in names for each in table[name](history)]
+        blocked = [me for me in sorted(served) if simulation.unsent[me] and table is LIVENESS]
+        if stale and table is LIVENESS:
+            found.append(
+                "view_synchrony: the last view has a crashed member, or a member has not installed it"
+            )
         return found + [f"validity: {me} cannot send" for me in blocked]
 
     unknown = protocol.guarantees - SAFETY.keys() - LIVENESS.keys()
@@ -62,6 +77,10 @@ def run_seed(
     while (pending := violations(LIVENESS)) and simulation.now_s < SETTLE_S:
         simulation.run(simulation.now_s / 4)
     covered["deliveries"] += sum(not event.is_send for event in simulation.events)
+    if is_semantic:
+        history = History(simulation, simulation.alive)
+        covered["skipped"] += sum(len(history.sent) - len(history.ids[me]) for me in history.correct)
+        covered["views"] += sum(isinstance(event.item, View) for event in simulation.events)
     stopped = [f"stopped: {me}: {x.stopped}" for me, x in simulation.members.items() if x.stopped]
     return violations(SAFETY) + pending + stopped
 
@@ -78,6 +97,47 @@ def _schedule_messages(
         simulation.at(
             rng.uniform(0, SPAN_S), partial(simulation.send, rng.choice(members), b"%d" % number, to)
         )
+
+
+def _schedule_annotated_messages(simulation: Simulation[Any], rng: random.Random) -> None:
+    """Send bursts in every encoding, to some slow readers."""
+    members = simulation.topology.members
+    items, operations = ({me: kind(8) for me in members} for kind in (ItemAnnotator, OperationAnnotator))
+
+    def send(me: str, style: str, item: str) -> None:
+        member, obsoletes = simulation.members[me], cast("object", None)
+        number = member.n_sent + len(simulation.unsent[me]) + 1
+        if style == "tag":
+            obsoletes = item
+        elif style == "bitmap":
+            obsoletes = items[me].update(item)
+        elif style == "operation":
+            obsoletes = operations[me].commit() if item == "x" else operations[me].update(item)
+        elif style == "list":
+            known = [(me, n) for n in range(1, number)][-4:]
+            if getattr(member.protocol, "relates_senders", False):
+                known += [message.id for message in simulation.delivered(me)[-4:]]
+            obsoletes = Enumeration(tuple(each for each in known if rng.random() < 0.3))
+        annotation = member.protocol.annotate(number, obsoletes) if obsoletes else b""
+        simulation.send(me, b"%d" % number, annotation=annotation)
+
+    for me in members:
+        simulation.read_s[me] = rng.choice((0.0, 0.0, 0.01, 0.08))
+    for _ in range(rng.randint(2, 5)):
+        me, at_s, gap_s = rng.choice(members), rng.uniform(0, SPAN_S), rng.choice((0.001, 0.01, 0.04))
+        style = rng.choice(("tag", "tag", "bitmap", "operation", "list"))
+        for n in range(rng.randint(1, 16)):
+            action = partial(send, me, style if rng.random() < 0.7 else "plain", rng.choice("xxyz"))
+            simulation.at(min(at_s + n * gap_s, SPAN_S), action)
+
+
+def _in_last_view(simulation: Simulation[Any], alive: Collection[str]) -> tuple[list[str], bool]:
+    """Return the live members of the latest view, and whether the membership has yet to settle."""
+    installed = dict.fromkeys(simulation.topology.members, View(0, simulation.topology.members))
+    installed |= {event.member: event.item for event in simulation.events if isinstance(event.item, View)}
+    last = max(installed.values(), key=lambda view: view.number)
+    served = [me for me in last.members if me in alive]
+    return served, bool(served) and any(me not in alive or installed[me] != last for me in last.members)
 
 
 def _schedule_faults(
