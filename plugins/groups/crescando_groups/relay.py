@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from types import GenericAlias
 from typing import Any, Generic, TypeVar
 
 import msgspec
@@ -12,7 +13,7 @@ from crescando_groups.context import Channel, Context, encode
 
 P = TypeVar("P")
 
-Numbered = tuple[int, msgspec.Raw]
+Numbered = tuple[int, Any]
 
 
 class Relay(Generic[P]):
@@ -45,16 +46,16 @@ class Relay(Generic[P]):
         batching: bool = True,
     ) -> None:
         self._context, self._handle, self._is_batching = context, handle, batching
-        self._decode = msgspec.msgpack.Decoder(kind).decode
-        self._data: Channel[Numbered] = context.channel(name, Numbered, self._on_data)
+        numbered = GenericAlias(tuple, (int, kind))
+        self._data: Channel[Numbered] = context.channel(name, numbered, self._on_data)
         self._echo: Channel[tuple[str, Numbered]] = context.channel(
-            f"{name}-echo", tuple[str, Numbered], self._on_echo
+            f"{name}-echo", GenericAlias(tuple, (str, numbered)), self._on_echo
         )
         self._ack: Channel[int] = context.channel(f"{name}-ack", int, self._on_ack)
         groups = context.topology.groups
         self._mates = [each for each in groups[context.group] if each != context.me]
         self._retained: dict[str, deque[Numbered]] = {group: deque() for group in groups}
-        self._early: dict[str, dict[int, msgspec.Raw]] = {group: {} for group in groups}
+        self._early: dict[str, dict[int, P]] = {group: {} for group in groups}
         self._n_sent: Counter[str] = Counter()
         self._n_acknowledged: Counter[str] = Counter()
         self._n_transmitted: Counter[str] = Counter()
@@ -93,11 +94,11 @@ class Relay(Generic[P]):
         if packet[0] > self._n_held[mine]:
             early[packet[0]] = packet[1]
         while (number := self._n_held[mine] + 1) in early:
-            self._n_held[mine], raw = number, early.pop(number)
+            self._n_held[mine], value = number, early.pop(number)
             if self._is_batching:
                 # Every member echoes, so one correct holder suffices if the leader crashes midway.
-                self._echo.send(self._mates, (group, (number, raw)))
-            self._handle(group, self._decode(raw))
+                self._echo.send(self._mates, (group, (number, value)))
+            self._handle(group, value)
 
     def _on_ack(self, peer: str, number: int) -> None:
         group = self._context.topology.group_of[peer]

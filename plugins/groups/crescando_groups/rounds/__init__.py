@@ -1,7 +1,16 @@
 """Atomic multicast protocols in which groups exchange bundles of messages in rounds."""
 
 from crescando_groups.rounds.direct import PipelinedRounds, RoundBroadcast, Rounds
+from crescando_groups.rounds.tolerant import MajorityTolerant, PipelinedTolerant, Tolerant
 
-PROTOCOLS = (RoundBroadcast, Rounds, PipelinedRounds)
+PROTOCOLS = (RoundBroadcast, Rounds, PipelinedRounds, Tolerant, PipelinedTolerant, MajorityTolerant)
 
-__all__ = ["PROTOCOLS", "PipelinedRounds", "RoundBroadcast", "Rounds"]
+__all__ = [
+    "PROTOCOLS",
+    "MajorityTolerant",
+    "PipelinedRounds",
+    "PipelinedTolerant",
+    "RoundBroadcast",
+    "Rounds",
+    "Tolerant",
+]
