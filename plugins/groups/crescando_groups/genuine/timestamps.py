@@ -16,6 +16,7 @@ import msgspec
 from crescando_groups.context import Channel, Context
 from crescando_groups.contract import GroupMulticast, Message, MessageId
 from crescando_groups.log import Log
+from crescando_groups.relay import Relay
 
 
 class Cast(msgspec.Struct, frozen=True, array_like=True, tag=0):
@@ -69,6 +70,13 @@ class Timestamps(GroupMulticast):
     A message to one group needs no such delay, but waits for messages with smaller timestamps.
     The order need not be the order in which a member sent its messages.
 
+    Parameters
+    ----------
+    context : Context
+    batching : bool
+        Send one copy of each proposal from leader to leader (S9), instead of one per pair of members.
+        This saves bandwidth between groups, but a leader's crash delays messages until it is suspected.
+
     Attributes
     ----------
     on_final : callable or None
@@ -78,8 +86,9 @@ class Timestamps(GroupMulticast):
     name = "timestamps"
     guarantees = frozenset({"integrity", "validity", "uniform", "total", "acyclic", "genuine"})
 
-    def __init__(self, context: Context) -> None:
+    def __init__(self, context: Context, *, batching: bool = False) -> None:
         super().__init__(context)
+        self._is_batching = batching
         self.on_final: Callable[[Message], None] | None = None
         self._clock = 1
         self._n_cast: Counter[str] = Counter()
@@ -89,7 +98,9 @@ class Timestamps(GroupMulticast):
         self._pending: dict[MessageId, _Pending] = {}
         self._order: list[tuple[int, MessageId]] = []
         self._casts: Channel[Cast] = context.channel("cast", Cast, self._on_cast)
-        self._exchange: Channel[Proposal] = context.channel("proposal", Proposal, self._on_direct)
+        self._exchange: Relay[Proposal] = Relay(
+            context, "proposal", Proposal, self._on_proposal, batching=batching
+        )
         members = context.topology.groups[context.group]
         self._log: Log[Cast | Final] = Log(context, "log", members, Cast | Final, self._on_decided)
         context.steps.append(self._submit)
@@ -98,7 +109,10 @@ class Timestamps(GroupMulticast):
         """Multicast a message of this member."""
         self._n_cast.update(message.to)
         cast = Cast(message, tuple(self._n_cast[group] for group in message.to))
-        self._casts.send(self.context.topology.members_of(message.to), cast)
+        # The proposal of the sender's group carries the message to the other groups anyway.
+        is_relayed = self._is_batching and self.context.group in message.to
+        groups = (self.context.group,) if is_relayed else message.to
+        self._casts.send(self.context.topology.members_of(groups), cast)
 
     def _number(self, cast: Cast) -> int:
         return cast.numbers[cast.message.to.index(self.context.group)]
@@ -137,13 +151,10 @@ class Timestamps(GroupMulticast):
         message = cast.message
         self._pending[message.id] = pending = _Pending(message, self._clock)
         heapq.heappush(self._order, (self._clock, message.id))
-        others = [group for group in message.to if group != self.context.group]
-        self._exchange.send(self.context.topology.members_of(others), Proposal(cast, self._clock))
+        if others := [group for group in message.to if group != self.context.group]:
+            self._exchange.send(others, Proposal(cast, self._clock))
         self._proposals.setdefault(message.id, {})[self.context.group] = self._clock
         self._collect(pending)
-
-    def _on_direct(self, peer: str, proposal: Proposal) -> None:
-        self._on_proposal(self.context.topology.group_of[peer], proposal)
 
     def _on_proposal(self, group: str, proposal: Proposal) -> None:
         key = proposal.cast.message.id
