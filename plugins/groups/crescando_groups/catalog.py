@@ -5,23 +5,20 @@ from __future__ import annotations
 import inspect
 import random
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from importlib import import_module
-from importlib.util import find_spec
 from typing import Any
 
 from crescando.errors import SpecError
+from crescando_groups import genuine, rounds, semantic
 from crescando_groups.contract import GroupMulticast
 from crescando_groups.member import Member
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
 
-_FAMILIES = [f"crescando_groups.{family}" for family in ("genuine", "rounds", "semantic")]
-
 CATALOG: dict[str, type[GroupMulticast]] = {
-    each.name: each for x in _FAMILIES if find_spec(x) for each in getattr(import_module(x), "PROTOCOLS", ())
+    each.name: each for each in (*genuine.PROTOCOLS, *rounds.PROTOCOLS, *semantic.PROTOCOLS)
 }
 """The built-in protocols, by name."""
 
@@ -33,27 +30,40 @@ FAILURES = {
     "any": "the crash of all members but one",
 }
 
-_OFFERS = {
-    "fifo": "fifo genuine uniform",
-    "causal": "fifo causal genuine uniform",
-    "rounds-pipelined": "total uniform",
-    "timestamps-local": "total genuine uniform",
-    "tolerant-pipelined": "total uniform",
-    "tolerant-majority": "total uniform",
-    "fenced": "total genuine uniform",
-    "semantic": "fifo purge",
-    "semantic-uniform": "fifo purge uniform",
-    "semantic-views": "fifo purge views",
-    "semantic-causal": "fifo causal purge",
-    "semantic-total": "total purge",
-}
-"""The protocols that guarantees can select, in order of preference. Others are selected by name only."""
+_PREFERRED = (
+    "fifo",
+    "causal",
+    "rounds",
+    "timestamps-local",
+    "tolerant",
+    "tolerant-majority",
+    "fenced",
+    "semantic",
+    "semantic-uniform",
+    "semantic-views",
+    "semantic-causal",
+    "semantic-total",
+)
+"""The protocols that guarantees can select. The others need tuning or suit special cases."""
+
+_AMPLE = Topology({group: [f"{group}{n}" for n in range(3)] for group in "abc"})
+"""Distinguishes a topology that is too small from guarantees that no topology can give."""
+
+
+def _offers(protocol: type[GroupMulticast]) -> set[str]:
+    # A semantic guarantee equals the plain one for messages that nothing makes obsolete.
+    offers = {name.removeprefix("semantic_") for name in protocol.guarantees}
+    if "view_synchrony" in offers:
+        offers.add("views")
+    if issubclass(protocol, semantic.SemanticMulticast):
+        offers.add("purge")
+    return offers
 
 
 def select(
     topology: Topology,
     *,
-    order: str = "fifo",
+    order: str | None = None,
     genuine: bool = False,
     survive: str | None = None,
     purge: bool = False,
@@ -65,7 +75,7 @@ def select(
     Parameters
     ----------
     topology : Topology
-    order : {"fifo", "causal", "total"}
+    order : {"fifo", "causal", "total"}, optional
         Causal order includes FIFO order. Total order includes neither.
     genuine : bool
         Only the sender and the destination groups work on a message.
@@ -78,7 +88,7 @@ def select(
     uniform : bool
         Whatever a member delivers, the surviving addressees deliver too, even if that member crashes.
     """
-    if order not in ORDERS:
+    if order not in (None, *ORDERS):
         raise SpecError(f"order must be one of {', '.join(ORDERS)}, not {order!r}")
     if survive not in (None, *FAILURES):
         raise SpecError(f"survive must be one of {', '.join(FAILURES)}, not {survive!r}")
@@ -87,32 +97,32 @@ def select(
         if not isinstance(value, bool):
             raise SpecError(f"{name} must be True or False, not {value!r}")
     wanted = [name for name, value in flags.items() if value]
-    asked = ", ".join([f"order={order!r}", *(f"{name}=True" for name in wanted)])
     candidates = [
-        CATALOG[name]
-        for name, offer in _OFFERS.items()
-        if name in CATALOG
-        and {order, *wanted} <= set(offer.split())
-        # These change how the application must behave, so they are never a mere fallback.
-        and ("purge" in offer.split()) == (purge or views)
-        and (survive == "any" or not CATALOG[name].needs_fencing)
+        protocol
+        for protocol in (CATALOG[name] for name in _PREFERRED)
+        if _offers(protocol).issuperset([order, *wanted] if order else wanted)
+        # Views and fencing need the application's cooperation, so they are never a mere fallback.
+        and (views or "views" not in _offers(protocol))
+        and (survive == "any" or not protocol.needs_fencing)
     ]
-    if not candidates:
-        raise SpecError(f"no protocol gives {asked}; drop one of these guarantees")
     for protocol in candidates:
-        if survive is None or _survives(protocol, topology, survive):
+        if _survives(protocol, topology, survive):
             return protocol
-    assert survive is not None
+    chosen = {"order": order, **flags, "survive": survive}
+    asked = ", ".join(f"{name}={value!r}" for name, value in chosen.items() if value)
+    if survive is None or not any(_survives(protocol, _AMPLE, survive) for protocol in candidates):
+        raise SpecError(f"no protocol gives {asked}; drop one of these guarantees")
     sizes = ", ".join(f"{name}: {len(members)}" for name, members in topology.groups.items())
-    fixes = {"members": "use three or more members per group", "sites": "use three or more groups"}
-    fix = f"{fixes[survive]}, or " if survive in fixes else ""
+    fix = "three or more groups of similar size" if survive == "sites" else "three or more members per group"
     raise SpecError(
-        f"no protocol with {asked} survives {FAILURES[survive]} with these group sizes ({sizes}); "
-        f"{fix}ask for fewer guarantees"
+        f"no protocol gives {asked} with these group sizes ({sizes}); to survive {FAILURES[survive]}, "
+        f"use {fix}"
     )
 
 
-def _survives(protocol: type[GroupMulticast], topology: Topology, survive: str) -> bool:
+def _survives(protocol: type[GroupMulticast], topology: Topology, survive: str | None) -> bool:
+    if survive is None:
+        return True
     everyone = set(topology.members)
     survivors = {
         "members": [everyone - {member} for member in everyone],
@@ -203,13 +213,18 @@ def configure(
 
 
 def _options(protocol: type[GroupMulticast], given: dict[str, Any]) -> dict[str, Any]:
-    parameters: Collection[inspect.Parameter] = list(inspect.signature(protocol).parameters.values())[1:]
-    known = {x.name: x.default for x in parameters if x.kind not in (x.VAR_POSITIONAL, x.VAR_KEYWORD)}
-    takes_any = any(x.kind is x.VAR_KEYWORD for x in parameters)
+    known: dict[str, Any] = {}
+    # A constructor with ** passes the remaining options on to its base class.
+    for constructor in (vars(x)["__init__"] for x in protocol.__mro__ if "__init__" in vars(x)):
+        parameters = list(inspect.signature(constructor).parameters.values())[2:]
+        named = {x.name: x.default for x in parameters if x.kind not in (x.VAR_POSITIONAL, x.VAR_KEYWORD)}
+        known = named | known
+        if not any(x.kind is x.VAR_KEYWORD for x in parameters):
+            break
     for name in given:
         if name in _GUARANTEES and name not in known:
             raise SpecError(f"protocol= already determines the guarantees; omit it or {name}=")
-        if name not in known and not takes_any:
+        if name not in known:
             raise SpecError(
                 f"protocol {protocol.name!r} has no option {name!r}; its options are: "
                 f"{', '.join(known) or 'none'}; the guarantees are: {', '.join(_GUARANTEES)}"

@@ -134,7 +134,7 @@ class Driver:
             self.loop.call_soon_threadsafe(self._turn)
 
     def close(self, linger_s: float) -> None:
-        """Stop the member, after waiting up to `linger_s` for trusted peers to acknowledge its packets."""
+        """Stop the member, after waiting up to `linger_s` for reachable peers to acknowledge its packets."""
         with self.changed:
             self.changed.wait_for(self._is_drained, linger_s)
             if self.is_closed:
@@ -148,7 +148,8 @@ class Driver:
         if self.is_closed or self.member.stopped:
             return True
         links = self.member.context.links.values()
-        return not (self._is_scheduled or any(link.n_bytes and link.is_trusted for link in links))
+        is_pending = any(link.n_bytes and (link.is_trusted or link.is_connected) for link in links)
+        return not (self._is_scheduled or is_pending)
 
     # Called in the event loop's thread.
 
