@@ -106,6 +106,11 @@ def add_to(commands: Any) -> None:
     )
     status.set_defaults(run=_status)
 
+    consensus = commands.add_parser("consensus", help="send a command to the consensus plug-in")
+    consensus.add_argument("words", nargs="+", metavar="WORD", help="the command and its arguments")
+    add_file(consensus)
+    consensus.set_defaults(run=_consensus)
+
     doctor = commands.add_parser(
         "doctor",
         help="check the cluster and this host for problems and suggest fixes",
@@ -119,6 +124,18 @@ def add_to(commands: Any) -> None:
     )
     add_file(doctor)
     doctor.set_defaults(run=_doctor)
+
+
+def _consensus(parsed: argparse.Namespace) -> int:
+    from crescando.nodes.discovery import command_consensus
+    from crescando.nodes.files import client_credentials
+
+    file, folder = find_file(parsed.file)
+    with chdir(folder):
+        credentials = client_credentials(file.certificates, ADMIN)
+    node = command_consensus(file, credentials, tuple(parsed.words))
+    print(json.dumps({"accepted_by": node}) if parsed.json else f"{node} accepted the command")
+    return 0
 
 
 def _doctor(parsed: argparse.Namespace) -> int:

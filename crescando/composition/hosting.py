@@ -124,6 +124,18 @@ class Processes:
             pump.need_turn()
         return fault
 
+    def command_consensus(self, words: tuple[str, ...]) -> str:
+        """Pass an administrator's command to the consensus plug-in; return why it was not accepted."""
+        for router in self.running_routers():
+            if not hasattr(router.broadcast, "command"):
+                return "the cluster's consensus plug-in has no commands"
+            fault: str | None = router.broadcast.command(words)
+            if fault is not None:
+                if (pump := self._known[router.me].pump) is not None:
+                    pump.need_turn()
+                return fault
+        return NOBODY_LEADS
+
     def next_incarnation(self, former: ProcessId) -> ProcessId:
         """Give the identity under which a node may come back."""
         known = (p.incarnation for p in self._known if (p.role, p.node) == (former.role, former.node))

@@ -10,8 +10,10 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from crescando.composition.components import make_client_transport
+from crescando.errors import CrescandoError
 from crescando.nodes.address_book import AddressBook, places_of
 from crescando.protocol.discovery import (
+    NOBODY_LEADS,
     Asker,
     ChangeRouters,
     Describe,
@@ -139,6 +141,21 @@ def describe_all(
         return found
 
     return as_client(file, credentials, ask_all)
+
+
+def command_consensus(file: ClusterFile, credentials: FileCredentials, words: tuple[str, ...]) -> str:
+    """Send a command to every router and return one that accepted it; raises `CrescandoError` if none did."""
+    nodes = [seat.node for seat in file.seats if seat.role == "router"]
+
+    async def send(asking: Asking, _: NetworkTransport) -> list[str | None]:
+        wish = ChangeRouters(command=words)
+        return await asyncio.gather(*(asking.change_routers(node_of(node), wish) for node in nodes))
+
+    faults = as_client(file, credentials, send)
+    if "" in faults:
+        return nodes[faults.index("")]
+    reasons = (fault for fault in faults if fault and fault != NOBODY_LEADS)
+    raise CrescandoError(next(reasons, "no responding router can run the command; see: crescando status"))
 
 
 def as_client(

@@ -75,11 +75,13 @@ def describe_processes(
         How long one request of a client may be.
     """
     hosts: list[Hosts] = []
-    config = b""
+    config, problem = b"", None
     if processes is not None:
         counters = processes.counters()
         latest = [me for role in ("router", "storage", "super") for me in processes.of_role(role)]
         hosts = [host_of(me, processes[me], counters.get(me, {})) for me in latest]
+        reported = (getattr(router.broadcast, "problem", None) for router in processes.running_routers())
+        problem = next(filter(None, reported), None)
         newest = max(processes.running_routers(), key=_knowledge, default=None)
         if newest is not None:
             config = newest.mseq.config.encode()
@@ -98,6 +100,7 @@ def describe_processes(
         request_bytes=request_bytes,
         read_refusal=processes.refusal(ReadRounds) if processes else "",
         change_refusal=processes.refusal(Reconfiguration) if processes else "",
+        consensus_problem=problem,
     )
 
 

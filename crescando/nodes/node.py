@@ -420,6 +420,8 @@ class Node:
     def _change_routers(self, wish: ChangeRouters) -> str:
         if self._processes is None:
             return NOBODY_LEADS
+        if wish.command:
+            return self._processes.command_consensus(wish.command)
         return self._processes.change_routers(add=wish.add, remove=wish.remove)
 
     def describe(self) -> Described:

@@ -18,7 +18,13 @@ from crescando.routing.store import ReplicaSet, StoreConfig
 from crescando.types import ProcessId
 
 Kind = Literal[
-    "unreachable", "data_lost", "data_unavailable", "no_router_majority", "under_replicated", "memory_short"
+    "unreachable",
+    "data_lost",
+    "data_unavailable",
+    "no_router_majority",
+    "consensus",
+    "under_replicated",
+    "memory_short",
 ]
 
 _FROM_DISK = "restart every node to recover from data_dir"
@@ -102,6 +108,10 @@ class Diagnosis:
             )
 
     def _routers(self) -> Iterator[Problem]:
+        if reported := {x.consensus_problem for x in self._replies.values() if x.consensus_problem}:
+            # The plug-in's quorums need not be majorities of all routers.
+            yield from (Problem("consensus", *each) for each in sorted(reported))
+            return
         # Routers know their group best, and the one that has learned the most knows the latest.
         views = [
             (bool(reply.config), max((host.position for host in reply.hosts), default=-2), reply.routers)

@@ -128,6 +128,8 @@ class Server:
         return None if self._near.is_inside(sender) else self._decoder(sender, receiver, denial)
 
     def _change_routers(self, wish: ChangeRouters) -> str:
+        if wish.command:
+            return self._processes.command_consensus(wish.command)
         return self._processes.change_routers(add=wish.add, remove=wish.remove)
 
     def _describe(self) -> Described:

@@ -36,6 +36,7 @@ from crescando.routing.control import (
     Denied,
     DropColumn,
     DropTable,
+    Expel,
     ExpireLoad,
     Follow,
     HaveLoad,
@@ -82,6 +83,7 @@ FREE = (
     Pin,
     Follow,
     # No client may order these whatever its right: the order says who may.
+    Expel,
     ExpireLoad,
     HaveLoad,
     Ready,

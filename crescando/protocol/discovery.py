@@ -67,6 +67,7 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
     if it is not; `is_stopping` is set once it has been signalled to stop. `plugins` are its components.
     `read_refusal` and `change_refusal` are set if consensus lacks read rounds or reconfiguration.
+    `consensus_problem` is a message and a hint from the consensus plug-in.
     """
 
     version: str
@@ -82,6 +83,7 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     plugins: tuple[Plugin, ...] = ()
     read_refusal: str = ""
     change_refusal: str = ""
+    consensus_problem: tuple[str, str] | None = None
 
 
 NOBODY_LEADS = "no router leads"
@@ -100,12 +102,13 @@ class ChangeRouters(msgspec.Struct, frozen=True, array_like=True, tag="change-ro
     """An administrator wishes that the ordering group grows by a router that stands by, or shrinks by one.
 
     `denial` says why whoever asks is none; it is filled in where the message arrives
-    (`crescando.protocol.authorization`).
+    (`crescando.protocol.authorization`). A `command` is passed to the consensus plug-in instead.
     """
 
     add: ProcessId | None = None
     remove: ProcessId | None = None
     denial: str = ""
+    command: tuple[str, ...] = ()
 
 
 class RoutersChanged(msgspec.Struct, frozen=True, array_like=True, tag="routers-changed"):

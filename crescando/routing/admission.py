@@ -14,6 +14,7 @@ from crescando.routing.control import (
     Denied,
     DropColumn,
     DropTable,
+    Expel,
     Follow,
     LoadMessage,
     Pin,
@@ -38,6 +39,7 @@ def check_control(
     sender: ProcessId,
     body: Suspect
     | Trust
+    | Expel
     | CatalogMessage
     | Pin
     | Sync
@@ -54,6 +56,9 @@ def check_control(
     match body:
         case Suspect(accused) | Trust(accused):
             _check_voter(sender, accused, membership)
+        case Expel(processes):
+            if sender.role != "super" or sender in processes:
+                raise Refusal(f"{sender} cannot expel these processes: only a super can, and not itself")
         case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
             if sender.role == "storage":
                 raise Refusal(f"{sender} may not change tables: only clients and supers may")

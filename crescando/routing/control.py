@@ -57,6 +57,12 @@ class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
     accused: ProcessId
 
 
+class Expel(msgspec.Struct, frozen=True, array_like=True, tag="expel"):
+    """A super removes processes that consensus has declared lost; the supers may have no majority left."""
+
+    processes: tuple[ProcessId, ...]
+
+
 class CreateTable(msgspec.Struct, frozen=True, array_like=True, tag="create"):
     """Create a table; ids and versions inside `schema` are ignored."""
 
@@ -302,6 +308,7 @@ ControlMessage = (
     | Leave
     | Suspect
     | Trust
+    | Expel
     | CatalogMessage
     | Ready
     | DropChange

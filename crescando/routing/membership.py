@@ -88,6 +88,14 @@ class Membership:
         """Give the membership with a vote less, if there was one."""
         return replace(self, votes=self.votes - {(accused, voter)})
 
+    def expelled(self, processes: Sequence[ProcessId]) -> Membership:
+        """Remove the listed supers and convict the other processes, so that last replicas stay pending."""
+        after = self
+        for process in self.supers.intersection(processes):
+            after = after.without(process)
+        votes = {(accused, voter) for accused in processes if accused in after for voter in after.supers}
+        return replace(after, votes=after.votes | votes)
+
     def convicted(self) -> tuple[ProcessId, ...]:
         """Give the members against whom a majority of their electorate has voted, ascending."""
         count: dict[ProcessId, int] = {}

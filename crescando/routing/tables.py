@@ -36,6 +36,7 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
+    Expel,
     Follow,
     Join,
     Leave,
@@ -304,7 +305,7 @@ class TableConfig:
             body = self._admitted(message)
             if body is None:
                 return {}
-            if not isinstance(body, Join | Leave | Suspect | Trust):
+            if not isinstance(body, Join | Leave | Suspect | Trust | Expel):
                 self._after(body, message, is_strict=True)  # For its refusals.
             joiner = set() if message.sender.role == "client" else {message.sender}
             return dict.fromkeys(sorted(self.storages | self.supers | joiner), ())
@@ -395,6 +396,8 @@ class TableConfig:
                 return self._with(retired=state.retired | node)._settled(members.without(sender))
             case Suspect(accused):
                 return self._settled(members.voted(accused, sender))
+            case Expel(processes):
+                return self._settled(members.expelled(processes))
             case Trust(accused):
                 return self._settled(members.withdrawn(accused, sender))
             case CreateTable():

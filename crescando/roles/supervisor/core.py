@@ -31,7 +31,7 @@ from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.roles.supervisor.repair import Healer, Healing, HealingPolicy
 from crescando.routing.base import ExpelledEvent, Multicast, StableEvent
 from crescando.routing.batch import CONFIG, Delivery, Message
-from crescando.routing.control import Suspect, Trust
+from crescando.routing.control import Expel, Suspect, Trust
 from crescando.routing.ecast.messages import ConfigRequest, ConfigState
 from crescando.routing.happenings import Began, Happening
 from crescando.routing.history import events_of
@@ -132,6 +132,7 @@ class Super(Generic[C]):
         self._sessions: set[ProcessId] = set()
         self._supers: tuple[ProcessId, ...] = ()
         self._storages: tuple[ProcessId, ...] = ()
+        self._expelled: tuple[ProcessId, ...] = ()
         self._ping_at_s = 0.0
         self._out = Output()
 
@@ -207,6 +208,7 @@ class Super(Generic[C]):
             case ConfigState():
                 if peer == self.multicast.lead:
                     self._on_lagging(message.lagging)
+                    self._expel(message.lost)
             case Weighs():
                 move = self.balancing.take(self.following.config, peer, message)
                 if move is not None and self.healing.is_idle:
@@ -321,6 +323,11 @@ class Super(Generic[C]):
             watched.is_lagging = process in lagging
             if watched.is_lagging:
                 self._accuse(process, watched)
+
+    def _expel(self, lost: tuple[ProcessId, ...]) -> None:
+        if lost and lost != self._expelled and self.me not in lost:
+            self._expelled = lost
+            configure(self.multicast, self.me, Expel(lost))
 
     def _accuse(self, process: ProcessId, watched: _Watched) -> None:
         if not watched.is_accused:

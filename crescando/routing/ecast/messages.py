@@ -170,12 +170,15 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
     lagging : tuple of ProcessId
     storages : tuple of ProcessId
         The members of which a client may be told something, ascending.
+    lost : tuple of ProcessId
+        Members on nodes that consensus has declared lost, which any super expels.
     """
 
     position: int
     config: bytes
     lagging: tuple[ProcessId, ...] = ()
     storages: tuple[ProcessId, ...] = ()
+    lost: tuple[ProcessId, ...] = ()
 
 
 class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to"):

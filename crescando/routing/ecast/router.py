@@ -290,7 +290,9 @@ class Router(Generic[C]):
             lagging = self.laggards.overdue(now_s)
         config = self.mseq.config.encode() if message.wants_config else b""
         storages = sorted(member for member in self.mseq.config.members() if member.role == "storage")
-        state = ConfigState(self.mseq.position, config, lagging, tuple(storages))
+        nodes = getattr(self.broadcast, "lost_nodes", ())
+        lost = sorted(x for x in self.mseq.config.members() if x.role != "client" and x.node in nodes)
+        state = ConfigState(self.mseq.position, config, lagging, tuple(storages), tuple(lost))
         self._out.send.append((peer, state))
 
     def _on_lease_request(self, peer: ProcessId, message: LeaseRequest) -> None:

@@ -32,6 +32,7 @@ from crescando.routing.control import (
     DropChange,
     DropColumn,
     DropTable,
+    Expel,
     Follow,
     Join,
     Leave,
@@ -537,6 +538,8 @@ class Rubberband:
                 membership = membership.without(process)
             case Suspect(accused):
                 membership = membership.voted(accused, message.sender)
+            case Expel(processes):
+                membership = membership.expelled(processes)
             case Trust(accused):
                 membership = membership.withdrawn(accused, message.sender)
             case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
