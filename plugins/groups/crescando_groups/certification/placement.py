@@ -49,7 +49,8 @@ class Submission:
     """
 
     def __init__(self, message: Message, placement: Placement) -> None:
-        commit: Commit = decode_request(message.payload)
+        commit = decode_request(message.payload)
+        assert isinstance(commit, Commit)
         self.message, self.token = message, commit.token
         self.reads, self.writes = commit.reads, commit.writes
         origin = placement.topology.group_of[message.sender]
