@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterable
+from itertools import islice
 from types import GenericAlias
 from typing import Any, Generic, TypeVar
 
@@ -129,9 +130,8 @@ class Relay(Generic[P]):
             while retained:
                 self._data.send(topology.groups[group], retained.popleft())
         elif is_leader and self._n_transmitted[target := trusted[0]] < retained[-1][0]:
-            for packet in retained:
-                if packet[0] > self._n_transmitted[target]:
-                    self._data.send((target,), packet)
+            for packet in islice(retained, max(0, self._n_transmitted[target] + 1 - retained[0][0]), None):
+                self._data.send((target,), packet)
             self._n_transmitted[target] = retained[-1][0]
 
     def _report(self) -> None:

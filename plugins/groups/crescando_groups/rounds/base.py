@@ -10,6 +10,9 @@ from crescando_groups.log import Log
 from crescando_groups.rounds.exchange import Exchange
 from crescando_groups.rounds.schedule import Schedule
 
+BUNDLE_BYTES = 1 << 20
+"""A bundle takes no further message once it has this size, because it travels as one packet."""
+
 Value = Message | int
 """A message, the marker r that seals the group's bundle r, or the marker -r that delivers its round."""
 
@@ -34,7 +37,7 @@ class RoundProtocol(GroupMulticast):
         self.exchange, self._schedule = exchange, schedule
         self.n_sealed = self.n_delivered = 0
         self._decided: deque[Value] = deque()
-        self._bundle: list[Message] = []
+        self._bundle: deque[Message] = deque()
         self._last_seal = self._last_delivery = 0
         members = context.topology.groups[context.group]
         self._log: Log[Value] = Log(context, "log", members, Value, self._decided.extend)
@@ -59,8 +62,7 @@ class RoundProtocol(GroupMulticast):
             return True
         if value > self.n_sealed:
             self.n_sealed += 1
-            bundle, self._bundle = self._bundle, []
-            self.exchange.send(bundle)
+            self.exchange.send(self._seal())
             if schedule:
                 schedule.on_sealed(now_s)
         if (-value if schedule else value) > self.n_delivered:
@@ -73,6 +75,13 @@ class RoundProtocol(GroupMulticast):
             if schedule:
                 schedule.on_delivered(now_s)
         return True
+
+    def _seal(self) -> list[Message]:
+        bundle, n_bytes = [], 0
+        while self._bundle and n_bytes < BUNDLE_BYTES:
+            bundle.append(self._bundle.popleft())
+            n_bytes += len(bundle[-1].payload) + 64
+        return bundle
 
     def _submit_markers(self) -> float | None:
         schedule, now_s, wakes = self._schedule, self.context.now_s, []

@@ -58,7 +58,7 @@ class GenericBroadcast:
         Receive the deliveries.
     steps : int
         With 2, members acknowledge to all. With 3, they acknowledge to the sending group, which announces
-        the majority; this takes one more delay but a linear number of packets.
+        the majority; this takes up to one more delay but a linear number of packets.
     batching : bool
 
     Attributes
