@@ -13,7 +13,7 @@ import crescando
 from crescando.consensus import ConsensusContext, Membership, PaxosTiming
 from crescando.errors import PluginError, SpecError
 from crescando.testing.conformance import BroadcastSubject, ConformanceError, check_broadcast
-from crescando.testing.conformance.broadcast import Group, faults, laws_for
+from crescando.testing.conformance.broadcast import Group, faults, laws_for, leader_change
 from crescando.types import ProcessId
 
 FULL = bool(os.environ.get("CRESCANDO_TEST_FULL"))
@@ -122,8 +122,8 @@ def test_a_single_router_conforms():
 
 
 def test_conformance_finds_a_planted_bug():
-    with pytest.raises(ConformanceError, match="agreement|termination|window"):
-        check_broadcast(subject("reordering", kind=DecidesBeforeDelivery), seeds=1)
+    with pytest.raises(ConformanceError, match="agreement"):
+        leader_change(subject("reordering", kind=DecidesBeforeDelivery), seed=0)
 
 
 def lose_the_only_copy(kind):
