@@ -27,6 +27,11 @@ class MultiPaxos(Replica[Any]):
             learned=context.learned,
         )
 
+    @property
+    def trimmed(self) -> int:
+        """The last instance whose value is discarded; a member that has not learned it needs a snapshot."""
+        return self.learner.trimmed
+
     @staticmethod
     def messages(payloads: Payloads) -> list[Declaration]:
         """Declare the messages between members."""

@@ -130,7 +130,8 @@ class Log(Generic[V]):
         for peer, packet in out.send:
             self._channel.send((peer.node,), packet)
         for peer in out.snapshot_for:
-            paxos.provide_snapshot(peer, paxos.learned, 0)
+            # Installing it stops the peer. If its request was merely outdated, it ignores this instance.
+            paxos.provide_snapshot(peer, paxos.trimmed, 0)
         if out.stop or out.install:
             context.stopped = out.stop or "it fell too far behind its group's log"
             return None

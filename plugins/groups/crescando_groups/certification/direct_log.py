@@ -5,8 +5,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from typing import Any, cast, get_args, get_origin
 
-from msgspec.structs import replace
-
 from crescando.consensus import Ballot
 from crescando_groups.context import Channel, Context
 from crescando_groups.log import Log, V, _packets
@@ -48,10 +46,6 @@ class DirectLog(Log[V]):
         if isinstance(packet, _KINDS["accepted"]):
             followers = [member for member in self._ids if member != self.leader]
             self._announcements.send(followers, (packet.instance, packet.ballot))
-        elif isinstance(packet, _KINDS["snapshot"]):
-            # A snapshot stops a member that is behind it. One whose request is merely outdated has passed
-            # the trim point, but not necessarily the last instance.
-            packet = replace(packet, instance=self._paxos.learner.trimmed)
         self._paxos_channel.send(members, packet)
 
     def _receive(self, peer: str, packet: Any) -> None:
