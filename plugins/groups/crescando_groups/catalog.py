@@ -17,9 +17,9 @@ from crescando_groups.member import Member
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
 
-CATALOG: dict[str, type[GroupMulticast]] = {
-    each.name: each for each in (*genuine.PROTOCOLS, *rounds.PROTOCOLS, *semantic.PROTOCOLS)
-}
+_FAMILIES: list[Sequence[type[GroupMulticast]]] = [genuine.PROTOCOLS, rounds.PROTOCOLS, semantic.PROTOCOLS]
+
+CATALOG = {each.name: each for family in _FAMILIES for each in family}
 """The built-in protocols, by name."""
 
 ORDERS = ("fifo", "causal", "total")

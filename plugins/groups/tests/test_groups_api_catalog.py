@@ -78,7 +78,7 @@ def test_purging_lets_a_sender_pass_members_that_do_not_read():
 
 
 def test_survivors_receive_a_view_without_the_closed_member():
-    with local(sites(3), views=True) as members:
+    with local(sites(3), views=True, settings=Settings(suspicion_s=WAIT_S)) as members:
         members["a2"].close(0)
         members["a0"].declare_down("a2")
         members["a1"].declare_down("a2")

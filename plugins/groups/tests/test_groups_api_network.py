@@ -115,7 +115,8 @@ def dial(tls, me, peer, address):
 @pytest.mark.parametrize("name", CATALOG)
 def test_every_protocol_delivers_over_tls(start, name):
     sites = {"eu": ["a", "b", "c"], "us": ["d"], "asia": ["e"]}
-    members = [start(me, sites, protocol=name) for me in "abcde"]
+    settings = Settings(suspicion_s=WAIT_S)  # On a busy host, a view change could remove a late starter.
+    members = [start(me, sites, protocol=name, settings=settings) for me in "abcde"]
     sent = [member.send(b"%d" % n) for n in range(3) for member in members]
     orders = [read(member, len(sent)) for member in members]
     assert all(set(order) == set(sent) for order in orders)
