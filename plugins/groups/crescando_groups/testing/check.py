@@ -102,7 +102,8 @@ def _schedule_messages(
 def _schedule_annotated_messages(simulation: Simulation[Any], rng: random.Random) -> None:
     """Send bursts in every encoding, to some slow readers."""
     members = simulation.topology.members
-    items, operations = ({me: kind(8) for me in members} for kind in (ItemAnnotator, OperationAnnotator))
+    items = {me: ItemAnnotator(8) for me in members}
+    operations = {me: OperationAnnotator(8) for me in members}
 
     def send(me: str, style: str, item: str) -> None:
         member, obsoletes = simulation.members[me], cast("object", None)
