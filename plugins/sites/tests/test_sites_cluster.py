@@ -1,4 +1,4 @@
-"""Real processes over TLS in two sites, one of which is killed under load."""
+"""Real processes over TLS in two sites, one of which is killed under load and then returns."""
 
 import json
 import os
@@ -7,13 +7,15 @@ import subprocess
 import sys
 import threading
 import time
+from contextlib import ExitStack
 
 import pytest
 
 from crescando.errors import CrescandoError
 from crescando.testing.acceptance import check_flights, launched
 
-SITES = {"east": ["r1", "r2", "s1", "u1"], "west": ["r3", "s2", "u2"]}
+# East has most of the routers and supers, so west cannot remove it by any vote.
+SITES = {"east": ["r1", "r2", "s1", "u1", "u2"], "west": ["r3", "s2", "u3"]}
 SETTINGS = f"""
 [cluster]
 replication = 2
@@ -25,7 +27,7 @@ count = 3
 [storages]
 count = 2
 [supers]
-count = 2
+count = 3
 [consensus]
 election_s = 3.0
 [supervision]
@@ -41,13 +43,17 @@ s2 = {{ site = "west" }}
 """
 
 
-def run(folder, *words):
-    command = [sys.executable, "-m", "crescando", *words]
+def start(folder, *words):
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
-    done = subprocess.run(
-        command, cwd=folder, env=environment, capture_output=True, text=True, timeout=120, check=False
+    command = [sys.executable, "-m", "crescando", *words]
+    return subprocess.Popen(
+        command, cwd=folder, env=environment, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True
     )
-    return done.stdout + done.stderr
+
+
+def run(folder, *words):
+    with start(folder, *words) as process:
+        return process.communicate(timeout=120)[0]
 
 
 def wait_until(condition):
@@ -57,7 +63,7 @@ def wait_until(condition):
         time.sleep(0.2)
 
 
-@pytest.mark.skipif(not os.environ.get("CRESCANDO_TEST_FULL"), reason="starts seven processes")
+@pytest.mark.skipif(not os.environ.get("CRESCANDO_TEST_FULL"), reason="starts eight processes")
 @pytest.mark.timeout(600)
 @pytest.mark.parametrize("lost", SITES)
 def test_no_acknowledged_write_is_lost_with_a_site(tmp_path, lost):
@@ -103,3 +109,13 @@ def test_no_acknowledged_write_is_lost_with_a_site(tmp_path, lost):
         print(
             f"{lost}: {n_before} writes before the loss, {len(acknowledged)} in all, {len(unknown)} unknown"
         )
+        with ExitStack() as stack:
+            for roles in ("r", "su"):
+                nodes = [start(tmp_path, "up", "--node", x) for x in SITES[lost] if x[0] in roles]
+                for node in nodes:
+                    stack.enter_context(node)
+                    stack.callback(node.kill)
+                for node in nodes:
+                    assert any("takes part" in line for line in node.stdout)
+            assert ": healthy" in run(tmp_path, "status", "--wait", "60")
+            assert flights.select(order_by="id").rows() == after
