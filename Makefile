@@ -167,6 +167,10 @@ bench-spark: $(READY) ## Spark loads and extracts against Parquet and PostgreSQL
 	$(INSTALL) -e '.[bench-spark]'
 	$(BIN)/python -m benchmarks.spark $(BENCH)
 
+bench-groups: $(READY) ## The group and site protocols against their papers' figures, in virtual time
+	$(INSTALL) matplotlib
+	$(BIN)/python -m benchmarks.groups $(BENCH)
+
 cold-start: $(READY) ## Latency of a new process before its kernels are compiled
 	$(BIN)/python -m compileall -q crescando
 	$(BIN)/python -m tests.engine.cold_start

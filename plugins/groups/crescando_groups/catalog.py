@@ -11,7 +11,7 @@ from functools import partial
 from typing import Any
 
 from crescando.errors import SpecError
-from crescando_groups import genuine, rounds, semantic
+from crescando_groups import certification, genuine, rounds, semantic
 from crescando_groups.contract import GroupMulticast
 from crescando_groups.member import Member
 from crescando_groups.settings import Settings
@@ -20,7 +20,9 @@ from crescando_groups.topology import Topology
 _FAMILIES: list[Sequence[type[GroupMulticast]]] = [genuine.PROTOCOLS, rounds.PROTOCOLS, semantic.PROTOCOLS]
 
 CATALOG = {each.name: each for family in _FAMILIES for each in family}
-"""The built-in protocols, by name."""
+"""The built-in multicast protocols, by name."""
+
+_NAMED = CATALOG | {each.name: each for each in certification.PROTOCOLS}
 
 ORDERS = ("fifo", "causal", "total")
 
@@ -200,12 +202,12 @@ def configure(
     guarantees = {name: keywords.pop(name) for name in _GUARANTEES if name in keywords and protocol is None}
     if protocol is None:
         protocol = select(topology, **guarantees)
-    elif isinstance(protocol, str) and protocol in CATALOG:
-        protocol = CATALOG[protocol]
+    elif isinstance(protocol, str):
+        protocol = _NAMED.get(protocol, protocol)
     if not (isinstance(protocol, type) and issubclass(protocol, GroupMulticast)):
         raise SpecError(
             f"there is no protocol {protocol!r}; use a subclass of GroupMulticast or one of "
-            f"{', '.join(CATALOG)}"
+            f"{', '.join(_NAMED)}"
         )
     if not isinstance(settings, Settings | None):
         raise SpecError(f"settings must be a crescando_groups.Settings, not {type(settings).__name__}")

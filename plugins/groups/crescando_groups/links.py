@@ -90,13 +90,15 @@ class Link:
         self._unacknowledged.clear()
         self._casual.clear()
 
-    def receive(self, frame: Frame, now_s: float) -> list[Packet]:
-        """Return the frame's new packets; raise `ValueError` if its numbers are impossible."""
+    def admits(self, frame: Frame) -> bool:
+        """Return whether a frame's sender still counts; a restarted one has forgotten its promises."""
         self._theirs = self._theirs or frame.incarnation
         if frame.incarnation not in (0, self._theirs):
-            self.expel()  # A restarted peer has forgotten its promises.
-        if self.is_down:
-            return []
+            self.expel()
+        return not self.is_down
+
+    def receive(self, frame: Frame, now_s: float) -> list[Packet]:
+        """Return an admitted frame's new packets; raise `ValueError` if its numbers are impossible."""
         if frame.first > self._received or frame.received > self._acknowledged + len(self._unacknowledged):
             raise ValueError("the frame skips packets or acknowledges unsent ones")
         if not self.is_trusted:

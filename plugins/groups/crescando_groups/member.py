@@ -124,7 +124,9 @@ class Member(Generic[G]):
         context.now_s = now_s
         try:
             frame = _decode(data)
-            if frame.expels and not link.is_down:
+            if not link.admits(frame):
+                return
+            if frame.expels:
                 context.stopped = f"it was expelled by member {peer!r}"
             packets = [] if context.stopped else link.receive(frame, now_s)
             decoded = [(context.channels[n], context.channels[n].decode(value)) for n, value in packets]
