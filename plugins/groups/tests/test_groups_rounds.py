@@ -288,7 +288,8 @@ def test_the_survivor_of_a_lost_majority_stops_before_its_backlog_grows_without_
 
 @pytest.mark.parametrize("steps", [2, 3])
 def test_view_changes_that_race_with_bundles(steps):
-    for seed in range(100 if FULL else 1):
+    # In seed 7, a cut includes a bundle that a lagging member of its group has not sealed yet.
+    for seed in range(100) if FULL else [7]:
         rng = random.Random(seed)
         sizes = rng.choice([(1, 1, 1), (3, 1, 1), (1, 1, 1, 1, 1)])
         protocol = rng.choice([Tolerant, partial(PipelinedTolerant, kappa=40, eta=10)])

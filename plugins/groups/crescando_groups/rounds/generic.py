@@ -111,7 +111,8 @@ class GenericBroadcast:
         """Broadcast this group's next bundle; all its members do so in the same order."""
         context = self._context
         self._n_sent += 1
-        self._relay.send([each for each in context.topology.groups if each != context.group], bundle)
+        # This group needs a copy too: a lagging member may wait for a cut before it seals the bundle itself.
+        self._relay.send(context.topology.groups, bundle)
         self._hold(context.group, self._n_sent, bundle)
         context.again()
 
