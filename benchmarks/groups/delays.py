@@ -41,9 +41,9 @@ def sites(n_groups: int) -> Topology:
 def measure(name: str, options: dict[str, Any], n_messages: int) -> tuple[list[float], float]:
     """Return the delays until the last addressee has each message, and the packets per message.
 
-    Messages address two of three groups, or all in a broadcast, and meet running rounds in every phase.
+    Messages address two of four groups, or all in a broadcast, and meet running rounds in every phase.
     """
-    protocol, topology = CATALOG[name], sites(3)
+    protocol, topology = CATALOG[name], sites(4)
     simulation = Simulation(topology, partial(protocol, **options), network=Network(1e-6, D))
     to = None if protocol.is_broadcast else ("g0", "g1")
     simulation.run(1)
@@ -57,7 +57,7 @@ def measure(name: str, options: dict[str, Any], n_messages: int) -> tuple[list[f
         simulation.send("g0m1", to=to)
         simulation.run((18 if options.get("steps") == 3 else 12) * D + options.get("steps", 2) * D / PHASES)
         delivered = [event.at_s for event in simulation.events if not event.is_send]
-        assert len(delivered) == (9 if to is None else 6), f"{name} did not deliver the message"
+        assert len(delivered) == (12 if to is None else 6), f"{name} did not deliver the message"
         delays.append((max(delivered) - began_s) / D)
     reliable = {x.name for x in simulation.members["g0m1"].context.channels if x.is_reliable}
     n_packets = sum(
@@ -70,7 +70,7 @@ def measure(name: str, options: dict[str, Any], n_messages: int) -> tuple[list[f
 
 def run(out: Path) -> bool:
     """Print and plot the best and worst delays; return whether the best equal those of the thesis."""
-    print("One message, three groups of three: delays (best to worst), thesis, packets between groups")
+    print("One message, four groups of three: delays (best to worst), thesis, packets between groups")
     labels, best, is_met = [], [], True
     for name, options, expected in CASES:
         is_running = "idle_rounds" in options
