@@ -69,14 +69,14 @@ def measure(name: str, options: dict[str, Any], n_messages: int) -> tuple[list[f
 
 
 def run(out: Path) -> bool:
-    """Print and plot the best and worst delays; return whether the best equal those of the thesis."""
+    """Print and plot the best and worst delays; return whether the best match those of the thesis."""
     print("One message, four groups of three: delays (best to worst), thesis, packets between groups")
     labels, best, is_met = [], [], True
     for name, options, expected in CASES:
         is_running = "idle_rounds" in options
         delays, n_packets = measure(name, options, PHASES if is_running else 1)
-        # A running round is met with the resolution of the phases.
-        is_equal = expected - 0.001 < min(delays) < expected + (0.2 if is_running else 0.001)
+        # Running rounds are sampled in phases, and their periodic acknowledgements can save a step.
+        is_equal = min(delays) < expected + 0.2 if is_running else abs(min(delays) - expected) < 0.001
         labels.append(name + ", running" * is_running + ", 3 steps" * ("steps" in options))
         best.append(min(delays))
         is_met &= is_equal
