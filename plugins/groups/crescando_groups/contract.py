@@ -99,7 +99,7 @@ class GroupMulticast(ABC):
     def annotate(self, number: int, obsoletes: object) -> bytes:
         """Encode the application's ``obsoletes`` argument for this member's next message."""
         raise SpecError(
-            f"protocol {self.name!r} does not purge messages; omit obsoletes=, or ask for purging when joining"
+            f"protocol {self.name!r} does not purge messages; omit obsoletes=, or join with purge=True"
         )
 
     @abstractmethod
