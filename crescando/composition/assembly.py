@@ -165,5 +165,7 @@ class Assembly:
 
     def _consensus(self, me: ProcessId, membership: Membership, rng: random.Random) -> AtomicBroadcast[Batch]:
         learned = self.learned if me in membership.members else 0
-        context = ConsensusContext(me, membership, rng, self.spec.paxos, self.epoch, learned)
+        context = ConsensusContext(
+            me, membership, rng, self.spec.paxos, self.epoch, learned, self.spec.labels
+        )
         return self.components.make_broadcast(context)

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import random
-from collections.abc import Callable
-from dataclasses import dataclass
+from collections.abc import Callable, Mapping
+from dataclasses import dataclass, field
 from functools import partial
 from typing import Any, cast
 
@@ -34,6 +34,8 @@ class ConsensusContext:
         Increases when a lost router group is replaced.
     learned : int
         The last instance contained in recovered data; the first proposal takes the next one.
+    labels : mapping
+        The labels of each node.
     """
 
     me: ProcessId
@@ -42,6 +44,7 @@ class ConsensusContext:
     timing: PaxosTiming
     epoch: int = 0
     learned: int = 0
+    labels: Mapping[str, Mapping[str, str]] = field(default_factory=dict, hash=False)
 
 
 @dataclass(frozen=True, slots=True)

@@ -15,7 +15,7 @@ import time
 from collections.abc import Callable, Iterator
 from typing import Any, Protocol, TypeVar
 
-from crescando.errors import ClosedError, RemoteProtocolError, SessionRefusedError
+from crescando.errors import ClosedError, RemoteProtocolError, SessionRefusedError, SpecError
 from crescando_groups.errors import StoppedError
 from crescando_groups.member import Member
 
@@ -225,4 +225,6 @@ class Driver:
 
 
 def _deadline(timeout_s: float | None) -> float:
+    if not (timeout_s is None or (isinstance(timeout_s, int | float) and timeout_s >= 0)):
+        raise SpecError(f"timeout_s must be None or a non-negative number of seconds, not {timeout_s!r}")
     return math.inf if timeout_s is None else time.monotonic() + timeout_s

@@ -23,7 +23,7 @@ class Topology:
 
     def __init__(self, groups: Mapping[str, Sequence[str]]) -> None:
         if not isinstance(groups, Mapping) or not groups:
-            raise SpecError("a topology needs at least one group; pass a mapping such as {'eu': ['a', 'b']}")
+            raise SpecError("groups must be a non-empty mapping such as {'eu': ['a', 'b']}")
         for name, members in groups.items():
             is_list = isinstance(members, Collection) and not isinstance(members, str) and len(members) > 0
             if not (is_list and all(isinstance(each, str) and each for each in (name, *members))):

@@ -160,6 +160,7 @@ def test_obsoletes_is_encoded_by_the_protocol():
     ("use", "message"),
     [
         (lambda a: a.send(b"x", to="asia"), "no group 'asia'; use one of eu, us"),
+        (lambda a: a.send(b"x", timeout_s="1"), "non-negative number"),
         (lambda a: a.send("x"), "must be bytes, not str"),
         (lambda a: a.send(bytes(70_000)), "above the limit"),
         (lambda a: a.send(b"x", obsoletes=1), "does not purge"),

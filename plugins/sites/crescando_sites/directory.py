@@ -33,6 +33,15 @@ class Directory:
         self.coordinators: dict[Site, tuple[ProcessId, Beacon]] = {}
         self.heard_s: dict[Site, float] = {}
 
+    def check_labels(self, labels: Mapping[str, Mapping[str, str]]) -> None:
+        """Refuse labels that contradict the lists: a declaration would expel the surviving replicas."""
+        for node, own in labels.items():
+            if "site" in own and self.homes.get(node) != own["site"]:
+                listed = f"site {self.homes[node]!r}" if node in self.homes else "no site"
+                raise ValueError(
+                    f"{node} has the label site = {own['site']!r} but is listed in {listed}; make them agree"
+                )
+
     def site_of(self, process: ProcessId) -> str:
         """Return the name of a router's site."""
         if process.node not in self.homes:

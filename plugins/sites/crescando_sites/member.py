@@ -74,6 +74,7 @@ class Sites:
         disaster_s: float = 10.0,
     ) -> None:
         self._directory = directory = Directory(sites, context.membership.members)
+        directory.check_labels(context.labels)
         self.me, self._context, self._timing = context.me, context, context.timing
         self._name = directory.site_of(self.me)
         primary = directory.names[0] if primary is None else primary
@@ -178,7 +179,7 @@ class Sites:
         if silent := self._silent(self._timing.election_s):
             return (
                 f"WRITES WAIT: site {self._name} cannot reach a coordinator of site {', '.join(silent)}",
-                "restore the connection, or stop every node of the lost site and run: "
+                "restore the connection; if the site is certainly down, or its routers have restarted, run: "
                 f"crescando consensus declare-lost {' '.join(silent)}",
             )
         if self._lost and self.is_leader:
@@ -260,10 +261,10 @@ class Sites:
         return self._local.request_change(Change(number, change.add, change.remove, change.resizes))
 
     def command(self, words: Sequence[str]) -> str | None:
-        """Run ``declare-lost SITE...``; return an error, "" if accepted, or None if another router must."""
+        """Declare sites lost; return an error, "" if accepted, or None if another router must decide."""
         names, view = self._directory.names, self._log.view
-        if len(words) < 2 or words[0] != "declare-lost":
-            return f"unknown command {' '.join(words)!r}; use: declare-lost SITE [SITE ...]"
+        if len(words) < 2 or words[0] not in ("declare-lost", "force-lost"):
+            return f"invalid command {' '.join(words)!r}; use declare-lost SITE... or force-lost SITE..."
         if unknown := [name for name in words[1:] if name not in names]:
             return f"there is no site {unknown[0]!r}; the sites are {', '.join(names)}"
         if view is None or self._coordinating is None:
@@ -271,6 +272,10 @@ class Sites:
         survivors = [site for site in view.sites if site.name not in words[1:]]
         if not survivors:
             return "no active site would remain; name only the sites that are lost"
+        silent = self._silent(self._timing.election_s)
+        responding = [name for name in words[1:] if view.find(name) and name not in silent]
+        if responding and words[0] == "declare-lost":
+            return f"site {responding[0]!r} is responding; to stop it anyway, use force-lost"
         if survivors[0] != self._site:
             return None
         self._declared |= {name for name in words[1:] if view.find(name)}

@@ -99,7 +99,7 @@ class World:
 
     def declare(self, *names: str) -> bool:
         """Send the operator's command to every router; return whether one accepted it."""
-        return "" in [member.command(("declare-lost", *names)) for member in self.members.values()]
+        return "" in [member.command(("force-lost", *names)) for member in self.members.values()]
 
     def propose(self, reads: bool = False) -> int:
         """Let every router that believes it leads propose a value; return how many did."""

@@ -131,8 +131,9 @@ def test_state_stays_bounded():
 @pytest.mark.parametrize(
     ("words", "error"),
     [
-        (["drop"], "unknown command"),
+        (["drop"], "invalid command"),
         (["declare-lost", "z"], "there is no site 'z'"),
+        (["declare-lost", "b"], "site 'b' is responding"),
         (["declare-lost", "a", "b"], "no active site would remain"),
     ],
 )
@@ -158,6 +159,16 @@ def test_invalid_options_are_refused(options, error):
     context = ConsensusContext(routers[0], Membership(0, routers), random.Random(0), TIMING)
     with pytest.raises(ValueError, match=error):
         Sites(context, **{"sites": {"a": ["r1"], "b": ["r2"]}, **options})
+
+
+@pytest.mark.parametrize("node", ["s1", "s9"])
+def test_labels_must_agree_with_the_sites(node):
+    routers = (ProcessId("router", "r1", 1), ProcessId("router", "r2", 1))
+    context = ConsensusContext(
+        routers[0], Membership(0, routers), random.Random(0), TIMING, labels={node: {"site": "b"}}
+    )
+    with pytest.raises(ValueError, match=f"{node} has the label site = 'b' but is listed in"):
+        Sites(context, {"a": ["r1", "s1"], "b": ["r2"]})
 
 
 def test_the_placement_needs_a_replica_in_every_site():

@@ -109,8 +109,9 @@ class BatchedCertification(Replica):
                 self._last_decided[message.sender] = message.number
                 self._count(message.sender, 1)
             if new:
+                known = [self._undecided.pop(x.id, None) for x in new]
                 self._decided.append(
-                    [self._undecided.pop(x.id, None) or Submission(x, self.placement) for x in new]
+                    [its or Submission(x, self.placement) for its, x in zip(known, new, strict=True)]
                 )
 
     def _advance(self) -> None:
