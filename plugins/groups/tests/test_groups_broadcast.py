@@ -198,7 +198,7 @@ def test_retained_state_is_bounded():
         ({"groups": {**SITES, "d": ["r4"]}}, "group 'd' lists the unknown router 'r4'; use r1, r2, r3"),
         ({"groups": {"a": ["r1", "r2"]}}, "router 'r3' is in no group"),
         ({"groups": {**SITES, "d": ["r1"]}}, "'r1' is listed 2 times"),
-        ({"groups": ["r1"]}, "pass a mapping"),
+        ({"groups": ["r1"]}, "non-empty mapping"),
         ({"protocl": "rounds"}, "protocl"),
     ],
 )
