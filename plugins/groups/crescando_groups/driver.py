@@ -50,7 +50,7 @@ class LoopThread:
             runner.run(asyncio.sleep(0))  # Closed connections release their sockets in a later iteration.
 
     def release(self) -> None:
-        """Give up one use; the last call waits for the thread."""
+        """Release one reference; the last call waits for the thread."""
         with self._lock:
             self._n_users -= 1
             if self._n_users:

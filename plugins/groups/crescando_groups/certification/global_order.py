@@ -128,7 +128,7 @@ class BatchedCertification(Replica):
             self._propose()
 
     def _vote(self, batch: Collection[Submission]) -> None:
-        """Send the missing votes. Whoever decides one transaction of a batch needs the outcomes of all."""
+        """Send the missing votes. Deciding one transaction of a batch requires the outcomes of all."""
         own, deciders = self.context.group, {group for each in batch for group in each.deciders}
         votes = self._votes.setdefault(self._step, {})
         packets: dict[str, list[tuple[MessageId, bool]]] = {}

@@ -114,7 +114,7 @@ class Simulation(Generic[G]):
         self.now_s = end_s
 
     def wake(self, me: str, at_s: float = 0.0) -> None:
-        """Give a member a turn now, or at a later time."""
+        """Schedule a member to run now, or at a later time."""
         if (at_s := max(at_s, self.now_s)) < self._wake_s[me]:
             self._wake_s[me] = at_s
             self.at(at_s, partial(self._turn, me, at_s))
@@ -157,7 +157,7 @@ class Simulation(Generic[G]):
     def cut(self, some: Collection[str], others: Collection[str], seconds: float) -> None:
         """Close the connections between two sets of members for a while, losing the frames in flight."""
 
-        def mend(a: str, b: str) -> None:
+        def reconnect(a: str, b: str) -> None:
             self._cuts[a, b] -= 1
             if not (self._cuts[a, b] or self._cuts[b, a]):
                 self._connect(a, b)
@@ -165,7 +165,7 @@ class Simulation(Generic[G]):
         for a, b in [(a, b) for a in some for b in others if a != b]:
             self._cuts[a, b] += 1
             self._disconnect(a, b)
-            self.at(self.now_s + seconds, partial(mend, a, b))
+            self.at(self.now_s + seconds, partial(reconnect, a, b))
 
     # The network.
 
