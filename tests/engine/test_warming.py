@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+import shutil
 import subprocess
 import sys
 import threading
@@ -12,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from crescando import warming
+from crescando.warming import cache
 
 _PROGRAM = """
 import logging, sys
@@ -73,7 +75,7 @@ def test_of_many_who_want_to_compile_one_does(tmp_path: Path, monkeypatch: pytes
         thread.join()
 
     assert compiling == [tmp_path]
-    assert (tmp_path / "ready").exists()
+    assert cache.is_ready(tmp_path)
 
 
 def test_who_must_not_compile_takes_what_others_have_compiled(
@@ -84,10 +86,10 @@ def test_who_must_not_compile_takes_what_others_have_compiled(
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
     monkeypatch.setenv(warming.VARIABLE, "")
     monkeypatch.setattr(warming, "load", loaded.append)
-    monkeypatch.setattr(warming, "_compile_elsewhere", lambda _: pytest.fail("it compiles"))
-    monkeypatch.setattr(warming, "_LOOK_S", 0.01)
+    monkeypatch.setattr(warming, "_run_compiler", lambda _: pytest.fail("it compiles"))
+    monkeypatch.setattr(warming, "_POLL_S", 0.01)
     place = warming.folder()
-    assert warming.compiling() == [sys.executable, "-m", "crescando.warming", str(place)]
+    assert warming.compiling()[-3:] == ["crescando.warming", str(place), "--no-wait"]
 
     waiting = threading.Thread(target=warming._warm, args=(False,))
     waiting.start()
@@ -95,7 +97,7 @@ def test_who_must_not_compile_takes_what_others_have_compiled(
     assert waiting.is_alive()
     assert loaded == []
     place.mkdir(parents=True, exist_ok=True)
-    (place / "ready").touch()
+    cache.mark_ready(place)
     waiting.join()
 
     assert loaded == [place]
@@ -106,3 +108,72 @@ def test_nothing_is_compiled_where_numpys_kernels_are_asked_for(monkeypatch: pyt
     monkeypatch.setenv(warming.VARIABLE, "numpy")
 
     assert warming.compiling() is None
+
+
+def test_disabled_jit_means_numpy(tmp_path):
+    done = _run(NUMBA_DISABLE_JIT="1", XDG_CACHE_HOME=str(tmp_path), CRESCANDO_KERNELS="")
+
+    assert done.stdout.split() == ["numpy"]
+    assert list(tmp_path.iterdir()) == []
+
+
+@pytest.mark.parametrize("damage", ["remove", "truncate", "marker"])
+def test_a_damaged_cache_is_not_ready_and_keeps_its_sound_files(tmp_path, damage):
+    pytest.importorskip("numba")
+    for name in ("a.nbi", "a.1.nbc"):
+        (tmp_path / name).write_bytes(b"code")
+    cache.mark_ready(tmp_path)
+    assert cache.is_ready(tmp_path)
+
+    if damage == "remove":
+        (tmp_path / "a.1.nbc").unlink()
+    else:
+        (tmp_path / ("ready" if damage == "marker" else "a.1.nbc")).write_bytes(b"")
+
+    assert not cache.is_ready(tmp_path)
+    cache.discard_damaged(tmp_path)
+    assert (tmp_path / "a.nbi").exists()
+    assert (tmp_path / "a.1.nbc").exists() == (damage == "marker")
+
+
+def test_the_cache_is_keyed_by_contents_and_not_by_path_or_age(tmp_path, monkeypatch):
+    pytest.importorskip("numba")
+    monkeypatch.delenv("CRESCANDO_KERNEL_CACHE", raising=False)
+    here, caller = warming.folder(), cache.source_digest("compiled")
+    monkeypatch.setattr(cache, "SOURCES", shutil.copytree(cache.SOURCES, tmp_path / "copy"))
+    for source in cache.SOURCES.glob("*.py"):
+        os.utime(source, (0, 0))
+    assert warming.folder() == here
+
+    with (cache.SOURCES / "unaligned.py").open("a") as inlined:
+        inlined.write("# changed")
+    assert warming.folder() != here
+    assert cache.source_digest("compiled") != caller
+
+
+def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch):
+    pytest.importorskip("numba")
+    loaded = []
+    monkeypatch.setenv("CRESCANDO_KERNEL_CACHE", str(tmp_path))
+    monkeypatch.setattr(warming, "load", loaded.append)
+    monkeypatch.setattr(warming, "_run_compiler", lambda _: loaded.append("second compiler"))
+    monkeypatch.setattr(warming, "_POLL_S", 0.01)
+    waiting = threading.Thread(target=warming._warm, args=(True,))
+
+    with cache.compiler_lock(tmp_path):
+        waiting.start()
+        waiting.join(0.2)
+        cache.mark_ready(tmp_path)
+        waiting.join()
+
+    assert loaded == [tmp_path]
+
+
+def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
+    (tmp_path / "platform.py").write_text("raise SystemExit('imported from the working directory')")
+    (tmp_path / "crescando.py").write_text("raise SystemExit('imported from the working directory')")
+
+    command = [*warming._command(tmp_path), "--help"]
+    done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
+
+    assert "Compile the scan kernels" in done.stdout

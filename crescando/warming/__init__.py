@@ -1,0 +1,177 @@
+"""Background compilation of the scan kernels.
+
+Scans use the NumPy kernels until the compiled ones are ready, so no query waits
+for the compiler. One low-priority subprocess compiles them into a cache
+directory, and each process loads them from there in a thread. Without numba or
+a writable cache, the NumPy kernels stay in use and the reason is logged. Both
+sets of kernels return the same results.
+
+Reading order: this file, cache, locator.
+"""
+
+from __future__ import annotations
+
+import importlib.util
+import logging
+import os
+import subprocess
+import sys
+import threading
+import time
+from pathlib import Path
+
+from filelock import Timeout
+
+from crescando.engine import kernels
+from crescando.runtime.children import python_command
+from crescando.warming import cache
+from crescando.warming.cache import folder
+
+__all__ = ["VARIABLE", "compiling", "folder", "load", "main", "warm_kernels"]
+
+VARIABLE = "CRESCANDO_KERNELS"
+"""Environment variable: ``numpy`` disables the compiled kernels."""
+
+_COMPILE_LIMIT_S = 3600.0
+"""The compiler has a low priority, so a busy machine can delay it for a long time."""
+_POLL_S = 0.5
+
+_log = logging.getLogger(__name__)
+_lock = threading.Lock()
+_thread: threading.Thread | None = None
+
+
+def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
+    """Start preparing the compiled kernels in the background, once per process.
+
+    Parameters
+    ----------
+    compiles : bool
+        Whether to compile the kernels if they are not cached. If False, the thread waits
+        for another process to do so; the launcher compiles once for all its nodes.
+
+    Returns
+    -------
+    threading.Thread or None
+        The background thread, or None if ``CRESCANDO_KERNELS=numpy``.
+    """
+    global _thread
+    with _lock:
+        if _thread is None and os.environ.get(VARIABLE, "") != "numpy":
+            _thread = threading.Thread(target=_warm, args=(compiles,), name="crescando-warming", daemon=True)
+            _thread.start()
+        return _thread
+
+
+def compiling() -> list[str] | None:
+    """Return the command that compiles the kernels, or None if they are cached, disabled or unavailable."""
+    if os.environ.get(VARIABLE, "") == "numpy" or _why_unavailable():
+        return None
+    place = folder()
+    return None if cache.is_ready(place) else _command(place)
+
+
+def load(place: Path) -> None:
+    """Load and activate the compiled kernels, compiling them into `place` if necessary."""
+    import numba
+
+    from crescando.warming import locator
+
+    if getattr(numba.config, "DISABLE_JIT", False):
+        raise OSError("numba's compiler is disabled by DISABLE_JIT")
+    locator.install(place)
+    for name in cache.compiled_modules():
+        importlib.import_module(f"{kernels.__name__}.{name}")
+    kernels.use(sys.modules[f"{kernels.__name__}.compiled"].KERNELS)
+
+
+def main(place: Path, *, waits: bool = True) -> None:
+    """Compile the kernels into `place`. If another process is doing so, wait for it or return."""
+    if hasattr(os, "nice"):
+        os.nice(10)
+    if cache.is_ready(place):
+        return
+    place.mkdir(parents=True, exist_ok=True)
+    try:
+        # A short wait outlasts a process that only tests the lock.
+        with cache.compiler_lock(place).acquire(timeout=-1 if waits else 0.2):
+            if not cache.is_ready(place):
+                _compile(place)
+    except Timeout:
+        return
+
+
+def _compile(place: Path) -> None:
+    cache.discard_damaged(place)
+    try:
+        load(place)
+    except ImportError:
+        raise
+    except Exception:  # noqa: BLE001  # A damaged file without a checksum fails in any way that pickle can.
+        cache.clear(place)
+        load(place)
+    cache.mark_ready(place)
+
+
+def _why_unavailable() -> str | None:
+    if importlib.util.find_spec("numba") is None:
+        return "numba is not installed"
+    if os.environ.get("NUMBA_DISABLE_JIT", "0").strip() not in ("", "0"):
+        return "NUMBA_DISABLE_JIT is set"
+    if getattr(sys, "frozen", False) or not sys.executable:
+        return "this program has no Python interpreter to run the compiler"
+    return None
+
+
+def _command(place: Path) -> list[str]:
+    return python_command(__name__, str(place), "--no-wait")
+
+
+def _warm(compiles: bool) -> None:
+    try:
+        if reason := _why_unavailable():
+            _log.info("%s: using the NumPy kernels; results are the same", reason)
+            return
+        place = folder()
+        end_s = time.monotonic() + _COMPILE_LIMIT_S
+        while not cache.is_ready(place):
+            if time.monotonic() > end_s:
+                raise OSError(f"timed out after {_COMPILE_LIMIT_S:.0f} s waiting for the compiler process")
+            if compiles and not _is_being_compiled(place):
+                _run_compiler(place)
+            else:
+                time.sleep(_POLL_S)
+        load(place)
+    except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
+        _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
+
+
+def _is_being_compiled(place: Path) -> bool:
+    place.mkdir(parents=True, exist_ok=True)
+    try:
+        with cache.compiler_lock(place).acquire(blocking=False):
+            return False
+    except Timeout:
+        return True
+
+
+def _run_compiler(place: Path) -> None:
+    # The output goes to a file, because the compiler outlives a short script and would lose a pipe.
+    log = place / "compiler.log"
+    with log.open("wb") as output:
+        code = subprocess.call(_command(place), stdin=subprocess.DEVNULL, stdout=output, stderr=output)
+    if code:
+        last = log.read_text(errors="replace").strip().splitlines()[-1:] or [f"exit code {code}"]
+        raise OSError(f"compilation failed: {last[0]}")
+
+
+def _reset_after_fork() -> None:
+    """Let a forked child start a thread of its own, since the parent's does not exist there."""
+    global _lock, _thread
+    _lock = threading.Lock()
+    if kernels.active().name == "numpy":
+        _thread = None
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_reset_after_fork)

@@ -1,0 +1,119 @@
+"""The directory that holds the compiled kernels.
+
+The file ``ready`` lists what was compiled and a checksum of every file. A process loads the kernels only
+if that list holds, because numba would otherwise compile the missing ones in the calling process.
+"""
+
+from __future__ import annotations
+
+import hashlib
+import importlib.metadata
+import json
+import os
+import platform
+import re
+import sys
+import zlib
+from contextlib import suppress
+from pathlib import Path
+
+from filelock import BaseFileLock, FileLock
+
+from crescando.engine import kernels
+
+SOURCES = Path(kernels.__file__).resolve().parent
+
+_READY = "ready"
+_IMPORTED = re.compile(rb"^from crescando\.engine\.kernels\.(\w+) import", re.MULTILINE)
+
+
+def folder() -> Path:
+    """Return the cache directory of the compiled kernels.
+
+    Its name depends on the contents of their sources, the interpreter, the numba version and the processor.
+    """
+    if fixed := os.environ.get("CRESCANDO_KERNEL_CACHE"):
+        return Path(fixed).absolute()
+    base = os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache"
+    return Path(base).absolute() / "crescando" / "kernels" / _key()
+
+
+def source_digest(*modules: str) -> str:
+    """Return a digest of kernel modules and those they import, whose code numba copies into them."""
+    sources: dict[str, bytes] = {}
+    pending = list(modules)
+    while pending:
+        if (name := pending.pop()) not in sources:
+            sources[name] = (SOURCES / f"{name}.py").read_bytes()
+            pending += [each.decode() for each in _IMPORTED.findall(sources[name])]
+    return hashlib.blake2b(repr(sorted(sources.items())).encode(), digest_size=8).hexdigest()
+
+
+def compiled_modules() -> list[str]:
+    """Return the names of the modules that hold compiled kernels."""
+    return sorted(path.stem for path in SOURCES.glob("*compiled.py"))
+
+
+def compiler_lock(place: Path) -> BaseFileLock:
+    """Return the lock that the compiler holds. The operating system releases it if the compiler dies."""
+    return FileLock(place / "lock")
+
+
+def is_ready(place: Path) -> bool:
+    """Return whether `place` holds every kernel of this installation, undamaged."""
+    key, checksums = _read_manifest(place)
+    return key == _key() and all(_checksum(place / name) == each for name, each in checksums.items())
+
+
+def discard_damaged(place: Path) -> None:
+    """Remove the files that numba would fail to read, and the claim that the cache is complete."""
+    _, checksums = _read_manifest(place)
+    for name, checksum in checksums.items():
+        if _checksum(place / name) != checksum:
+            (place / name).unlink(missing_ok=True)
+    (place / _READY).unlink(missing_ok=True)
+
+
+def clear(place: Path) -> None:
+    """Remove all compiled code."""
+    for path in [place / _READY, *_files(place)]:
+        path.unlink(missing_ok=True)
+
+
+def mark_ready(place: Path) -> None:
+    """Record that `place` is complete."""
+    manifest = {"key": _key(), "files": {path.name: _checksum(path) for path in _files(place)}}
+    draft = place / f"{_READY}.tmp"
+    draft.write_text(json.dumps(manifest))
+    draft.replace(place / _READY)
+
+
+def _key() -> str:
+    from llvmlite import binding
+
+    processor = [binding.get_host_cpu_name(), *map(os.environ.get, ("NUMBA_CPU_NAME", "NUMBA_CPU_FEATURES"))]
+    with suppress(RuntimeError):  # LLVM cannot list the features on every platform.
+        processor += [binding.get_host_cpu_features().flatten(), os.environ.get("NUMBA_ENABLE_AVX")]
+    return (
+        f"{sys.implementation.cache_tag}-{platform.machine()}-{zlib.crc32(repr(processor).encode()):08x}"
+        f"-numba-{importlib.metadata.version('numba')}-{source_digest(*compiled_modules())}"
+    )
+
+
+def _files(place: Path) -> list[Path]:
+    return list(place.glob("*.nb[ic]"))
+
+
+def _read_manifest(place: Path) -> tuple[str, dict[str, int]]:
+    try:
+        manifest = json.loads((place / _READY).read_bytes())
+        return manifest["key"], {Path(name).name: each for name, each in manifest["files"].items()}
+    except (OSError, ValueError, LookupError, TypeError, AttributeError):
+        return "", {}
+
+
+def _checksum(path: Path) -> int | None:
+    try:
+        return zlib.crc32(path.read_bytes())
+    except OSError:
+        return None

@@ -1,0 +1,60 @@
+"""Directs numba to the kernel cache. Importing this module imports numba."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from functools import cache
+from pathlib import Path
+from typing import Any, ClassVar
+
+from numba.core import caching, config
+
+from crescando.warming.cache import SOURCES, source_digest
+
+_digest = cache(source_digest)
+
+
+class KernelLocator:
+    """A numba cache locator that identifies a kernel by the contents of its sources, not their path or age.
+
+    It declines every other function, so the application's own numba settings are unaffected.
+    """
+
+    place: ClassVar[Path]
+
+    def __init__(self, function: Callable[..., Any], source: Path) -> None:
+        self._line = function.__code__.co_firstlineno
+        self._py_file = str(source)  # Read by numba for its warnings.
+
+    @classmethod
+    def from_function(cls, function: Callable[..., Any], source: str) -> KernelLocator | None:
+        """Return a locator if `function` is a kernel."""
+        path = Path(source).resolve()
+        return cls(function, path) if path.parent == SOURCES else None
+
+    def ensure_cache_path(self) -> None:
+        """Create the directory."""
+        self.place.mkdir(parents=True, exist_ok=True)
+
+    def get_cache_path(self) -> str:
+        """Return the directory."""
+        return str(self.place)
+
+    def get_source_stamp(self) -> str:
+        """Return the value that invalidates the compiled code when it changes."""
+        return _digest(Path(self._py_file).stem)
+
+    def get_disambiguator(self) -> str:
+        """Distinguish functions of one name."""
+        return str(self._line)
+
+
+def install(place: Path) -> None:
+    """Make numba keep the kernels in `place`."""
+    KernelLocator.place = place
+    implementation: Any = caching.CacheImpl
+    if KernelLocator not in implementation._locator_classes:
+        implementation._locator_classes = [KernelLocator, *implementation._locator_classes]
+        settings: Any = config
+        if chosen := settings.CACHE_LOCATOR_CLASSES:  # This setting replaces the list above.
+            settings.CACHE_LOCATOR_CLASSES = f"{__name__}.{KernelLocator.__name__},{chosen}"
