@@ -68,6 +68,15 @@ def add_to(commands: Any) -> None:
         help="with --node: start as a founding member of a new cluster, instead of joining a running one; "
         "use only on the first start",
     )
+    up.add_argument(
+        "--without",
+        action="extend",
+        type=lambda names: names.split(","),
+        default=[],
+        metavar="NAME[,NAME...]",
+        help="with data_dir: recover without these nodes, whose host is gone for good; refused unless the "
+        "other nodes cover every key range",
+    )
     up.set_defaults(run=_up)
 
     down = commands.add_parser(
@@ -188,7 +197,7 @@ def _up(parsed: argparse.Namespace) -> int:
     from crescando.nodes.launcher import Launcher
     from crescando.nodes.lifecycle import READY_S
 
-    file = read_cluster_file(parsed.file)
+    file = read_cluster_file(parsed.file).leaving_out(parsed.without)
     timeout_s = READY_S if parsed.timeout is None else parsed.timeout
     if parsed.node is not None:
         if parsed.detach:
@@ -202,6 +211,7 @@ def _up(parsed: argparse.Namespace) -> int:
     began_s = time.monotonic()
     with launcher.running():
         if launcher.wait_ready(timeout_s):
+            _report_set_aside(file)
             _report_ready(
                 f"the cluster {file.name!r} is ready after {time.monotonic() - began_s:.1f} s: {url_of(file)}"
             )
@@ -224,6 +234,14 @@ def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -
     )
 
 
+def _report_set_aside(file: ClusterFile) -> None:
+    from crescando.durability.set_aside import HINT, describe_set_aside
+    from crescando.nodes.doctor import set_aside_here
+
+    if paths := set_aside_here(file):
+        _say(f"warning: {describe_set_aside(paths)}; {HINT}")
+
+
 def _report_ready(line: str) -> None:
     from crescando.nodes.systemd import notify
 
@@ -234,12 +252,14 @@ def _report_ready(line: str) -> None:
 def _detached(file: ClusterFile, timeout_s: float) -> int:
     """Start a launcher of its own session, and return when it is ready."""
     from crescando.nodes.run_directory import FOLDER, find_running, make_folder
+    from crescando.runtime.children import python_command
 
     folder = make_folder(FOLDER, file.name)
     # At its end, wherever that is: it may be cut.
     with (folder / "launcher.log").open("a+b") as log:
         log.truncate(0)
-        command = [sys.executable, "-m", "crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s)]
+        command = python_command("crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s))
+        command += [f"--without={node}" for node in file.without]
         launcher = subprocess.Popen(  # Our own module.
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
         )
@@ -247,6 +267,7 @@ def _detached(file: ClusterFile, timeout_s: float) -> int:
             while launcher.poll() is None:
                 running = find_running(file.name)
                 if running is not None and running.pid == launcher.pid and running.is_ready:
+                    _report_set_aside(file)
                     _say(f"the cluster {file.name!r} is ready: {url_of(file)}")
                     return 0
                 time.sleep(LOOK_S)

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+import logging
+from collections.abc import Callable, Collection, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -14,6 +15,7 @@ from crescando.durability.directory import DataDirectory
 from crescando.durability.disk import Disk
 from crescando.durability.format import State
 from crescando.durability.recovery import Recovery
+from crescando.durability.set_aside import SET_ASIDE
 from crescando.engine.base import Engine
 from crescando.errors import PluginError
 from crescando.registry import Plugin, select
@@ -24,13 +26,18 @@ from crescando.routing.store import StoreConfig
 from crescando.spec import ClusterSpec
 from crescando.types import ProcessId, instance_of
 
+_log = logging.getLogger(__name__)
 
-def resumed(spec: ClusterSpec, state: State, position: int, nodes: Collection[str]) -> Assembly:
+
+def resumed(
+    spec: ClusterSpec, state: State, position: int, nodes: Collection[str], names: Names | None = None
+) -> Assembly:
     """Return the assembly of a generation that continues after a log position.
 
     The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`.
+    `names` are the founding processes, if some of those in `spec` are absent.
     """
-    names, components = Names.of(spec), Components.of(spec)
+    names, components = names or Names.of(spec), Components.of(spec)
     _check_plugins(components, state)
     storages, placed = names.storages, dict(state.ring)
     genesis: StoreConfig | None = None
@@ -40,7 +47,7 @@ def resumed(spec: ClusterSpec, state: State, position: int, nodes: Collection[st
         with suppress(PluginError):  # The labels or the placement have changed.
             genesis = Rubberband.found(components.founding(spec, kept, names.supers), list(placed.values()))
             storages = kept
-    genesis = genesis or components.make_config(spec, storages, names.supers)
+    genesis = genesis or _spread(components, spec, storages, names.supers)
     config = with_state(genesis, state)
     if components.placement is not None:
         # New options must not move stored rows out of their region.
@@ -50,6 +57,17 @@ def resumed(spec: ClusterSpec, state: State, position: int, nodes: Collection[st
     assembly = Assembly(spec, config=config, learned=max(0, instance_of(position)))
     assembly.names = replace(names, storages=storages)
     return assembly
+
+
+def _spread(
+    components: Components, spec: ClusterSpec, storages: Sequence[ProcessId], supers: Sequence[ProcessId]
+) -> StoreConfig:
+    """Return a new configuration; it is under-replicated if there are too few storage processes."""
+    possible = replace(spec, replication=len(storages)) if len(storages) < spec.replication else spec
+    config = components.make_config(possible, tuple(storages), tuple(supers))
+    if possible is not spec and isinstance(config, Rubberband):
+        return replace(config, ring=replace(config.ring, promised=spec.replication))
+    return config
 
 
 def _check_plugins(components: Components, state: State) -> None:
@@ -86,15 +104,18 @@ class LocalStore:
         self._make_engine = make_engine
         self._directory = directory = DataDirectory(disk, spec.durability)
         marker = directory.marker
-        recovery = Recovery([disk], marker.generation)
+        recovery = Recovery([disk], marker.generation, partial=marker.kind == SET_ASIDE)
+        if marker.kind == SET_ASIDE:
+            _log.warning("%s was set aside and has only the key ranges of one node", disk.describe(""))
         is_same_size = len(recovery.state.ring) == spec.storages
         nodes = [process.node for process in Names.of(spec).storages if is_same_size]
         self.assembly = resumed(spec, recovery.state, recovery.position, nodes)
-        directory.begin(marker.generation + 1)
+        directory.begin(recovery)
         self._founders = {
             me: directory.found(me, self.assembly.config, recovery, partial(make_engine, me.node))
             for me in self.assembly.names.storages
         }
+        directory.prepare(recovery)
         directory.commit(marker.store or new_id, marker.generation + 1)
 
     def storage(self, me: ProcessId) -> tuple[Engine, Journal]:

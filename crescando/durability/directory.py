@@ -2,37 +2,53 @@
 
 Each start of a store begins a generation. Its first checkpoints are written next to the previous
 generation, which stays valid until ``store.json`` names the new one; so recovery can be interrupted.
+
+A generation is deleted only if recovery read it from this disk. Any other is set aside.
 """
 
 from __future__ import annotations
 
+import logging
 import os
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
 import msgspec
+from msgspec.structs import replace
 
+from crescando.durability.checkpoint import MANIFEST, read_manifest
 from crescando.durability.disk import DRAFT, Disk, LocalDisk, Source, damaged, make_directory, unwritable
-from crescando.durability.format import VERSION, Marker
+from crescando.durability.format import MARKER, VERSION, Marker
 from crescando.durability.journal import DiskJournal
 from crescando.durability.log import segment_path, segments
 from crescando.durability.recovery import Recovery, generation_path
+from crescando.durability.set_aside import (
+    HINT,
+    SET_ASIDE,
+    describe_set_aside,
+    set_aside_generation,
+    set_aside_paths,
+    set_aside_segment,
+)
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.routing.store import StoreConfig
 from crescando.spec import Durability
 from crescando.types import ProcessId
 
-MARKER, LOCK = "store.json", "store.lock"
+LOCK = "store.lock"
 
 _OTHER_KIND = {
     "embedded": "belongs to an embedded store; back it up and restore it into the cluster",
     "node": "belongs to a cluster node; start the cluster and connect to it",
     "backup": "is a backup; restore it into a store",
+    SET_ASIDE: "holds files that were set aside; open a copy of it as an embedded store",
 }
 
 _IGNORED = {LOCK, MARKER + DRAFT, "lost+found", ".DS_Store"}
+
+_log = logging.getLogger(__name__)
 
 
 class _Version(msgspec.Struct):
@@ -103,7 +119,11 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
 
 
 class DataDirectory:
-    """The generations on one disk. To start: `begin`, `found` for each storage process, then `commit`."""
+    """The generations on one disk.
+
+    To start: `begin`, `found` for each storage process, `prepare`, then `commit`. In a cluster, `start`
+    identifies the attempt; a node that joins a running cluster only calls `commit`.
+    """
 
     def __init__(self, disk: Disk, settings: Durability, kind: str = "embedded") -> None:
         self.disk = disk
@@ -112,23 +132,31 @@ class DataDirectory:
         self._kind = kind
         self.marker = marker or Marker(VERSION, "", 0, kind)
         # Opening would rewrite a backup, or let one node's possibly outdated replica supersede the others.
-        if self.marker.kind != kind:
+        if self.marker.kind != kind and (self.marker.kind, kind) != (SET_ASIDE, "embedded"):
             raise DiskError(disk.describe(""), _OTHER_KIND.get(self.marker.kind, "is of an unknown kind"))
         self._generation = self.marker.generation
         if marker is None:
             disk.write(MARKER, msgspec.json.encode(self.marker))
 
-    def begin(self, generation: int) -> None:
-        """Start a generation, discarding an interrupted attempt at it."""
-        self._generation = generation
-        for name in self.disk.names(""):
-            if name.startswith("generation-") and name[11:].isdecimal() and int(name[11:]) > generation:
-                raise damaged(self.disk, MARKER, f"is older than {name}")
+    def begin(self, recovery: Recovery) -> None:
+        """Start the generation after the recovered one, discarding an interrupted attempt at it."""
+        self._generation = generation = recovery.generation + 1
+        self._mark(replace(self.marker, prepared=""))
+        for number in self._generations():
+            if number > generation:
+                raise damaged(self.disk, MARKER, f"is older than {generation_path(number)}")
         root = generation_path(generation)
-        for name in self.disk.names(root):
-            log = f"{root}/{name}"
-            if any(self.disk.read(segment_path(log, number)) for number in segments(self.disk, log)):
-                raise damaged(self.disk, MARKER, f"is older than the writes in {root}")
+        folders = [f"{root}/{name}" for name in self.disk.names(root)]
+        has_writes = any(self.disk.read(segment_path(x, n)) for x in folders for n in segments(self.disk, x))
+        is_ahead = any(
+            read_manifest(self.disk, folder).position > recovery.position
+            for folder in folders
+            if MANIFEST in self.disk.names(folder)
+        )
+        if has_writes or (is_ahead and self._kind != "node"):
+            raise damaged(self.disk, MARKER, f"is older than the writes in {root}")
+        if is_ahead:  # That attempt read a disk that is absent now.
+            set_aside_generation(self.disk, self.marker.store, generation)
         self.disk.remove(root)
 
     def found(
@@ -151,11 +179,47 @@ class DataDirectory:
         """Return the journal of a process that starts empty."""
         return DiskJournal(self.disk, generation_path(self._generation), me, self._settings)
 
-    def commit(self, store: str, generation: int) -> None:
-        """Make a generation the current one and delete earlier ones."""
-        self.marker, self._generation = Marker(VERSION, store, generation, self._kind), generation
-        self.disk.write(MARKER, msgspec.json.encode(self.marker))
-        for name in self.disk.names(""):
-            number = name.removeprefix("generation-")
-            if number != name and number.isdecimal() and int(number) < generation:
-                self.disk.remove(name)
+    def prepare(self, recovery: Recovery, start: str = "") -> None:
+        """Record that the new generation is complete, and which one it replaces."""
+        # An invalid last record is usually an interrupted write, but it may be a damaged, acknowledged one.
+        for segment in recovery.torn_segments(self.disk):
+            set_aside_segment(self.disk, segment)
+        self._remove_replaced()
+        replaced = recovery.generation if self.disk in recovery.sources else 0
+        self._mark(replace(self.marker, prepared=start, replaced=replaced))
+
+    def commit(self, store: str, generation: int, start: str = "") -> None:
+        """Make a generation the current one, and delete or set aside the earlier ones."""
+        old = self.marker
+        self._mark(old)
+        self._remove_replaced()
+        if start and start not in (old.start, old.prepared) and generation in self._generations():
+            set_aside_generation(self.disk, old.store, generation)
+        replaced = old.replaced if start == old.prepared and old.replaced < generation else 0
+        self._mark(Marker(VERSION, store, generation, self._kind, start, "", replaced))
+        self._generation = generation
+        self._remove_replaced()
+        for number in self._generations():
+            if number < generation:
+                set_aside_generation(self.disk, store, number)
+        if paths := set_aside_paths(self.disk):
+            _log.warning("%s; %s", describe_set_aside(paths), HINT)
+
+    def _remove_replaced(self) -> None:
+        if 0 < self.marker.replaced < self.marker.generation:
+            self.disk.remove(generation_path(self.marker.replaced))
+
+    def _generations(self) -> list[int]:
+        numbers = (x.removeprefix("generation-") for x in self.disk.names("") if x.startswith("generation-"))
+        return [int(number) for number in numbers if number.isdecimal()]
+
+    def _mark(self, marker: Marker) -> None:
+        """Store a marker, unless the directory is no longer the one that was opened."""
+        if read_marker(self.disk) != self.marker:
+            raise DiskError(
+                self.disk.describe(MARKER),
+                "changed during startup, as when a volume is mounted late; start again once it is mounted",
+            )
+        if marker != self.marker:
+            self.disk.write(MARKER, msgspec.json.encode(marker))
+            self.marker = marker

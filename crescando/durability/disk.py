@@ -45,6 +45,10 @@ class Disk(Source, Protocol):
         """Give an immutable file a second name."""
         ...
 
+    def move(self, source: str, target: str) -> None:
+        """Rename a directory atomically; the target's parent must exist."""
+        ...
+
     def remove(self, path: str) -> None:
         """Remove a file or a directory tree, if it exists."""
         ...
@@ -80,6 +84,10 @@ class MemoryDisk:
 
     def link(self, source: str, target: str) -> None:
         self._files[target] = self._files[source]
+
+    def move(self, source: str, target: str) -> None:
+        for name in [name for name in self._files if name.startswith(f"{source}/")]:
+            self._files[target + name[len(source) :]] = self._files.pop(name)
 
     def remove(self, path: str) -> None:
         self._files = {x: data for x, data in self._files.items() if not f"{x}/".startswith(f"{path}/")}
@@ -142,6 +150,12 @@ class LocalDisk:
             except OSError:  # The file system has no hard links.
                 self.write(target, self.read(source))
             _sync_directory(path.parent)
+
+    def move(self, source: str, target: str) -> None:
+        with self._writing(target):
+            (self.root / source).rename(self.root / target)
+            _sync_directory((self.root / target).parent)
+            _sync_directory((self.root / source).parent)
 
     def remove(self, path: str) -> None:
         with self._writing(path):

@@ -13,6 +13,8 @@ from msgspec import Struct
 
 VERSION = 2
 
+MARKER = "store.json"
+
 Ranges = tuple[tuple[int, int], ...]
 """Closed ranges of ring positions, ascending."""
 
@@ -24,7 +26,13 @@ class Marker(Struct, frozen=True):
     store: str
     generation: int
     kind: str = "embedded"
-    """Or ``node`` for one node's part of a cluster, or ``backup``."""
+    """Or ``node`` for one node's part of a cluster, ``backup`` or ``set-aside``."""
+    start: str = ""
+    """The cluster start that began the generation; starts on different disks can reuse its number."""
+    prepared: str = ""
+    """The cluster start that has completely written the next generation on this disk."""
+    replaced: int = 0
+    """The generation that recovery has read from this disk; the only one that may be deleted."""
 
 
 class Field(Struct, frozen=True):

@@ -20,6 +20,7 @@ from crescando.durability.log import LogReader, segment_path, segments
 from crescando.engine.base import Engine
 from crescando.engine.statement.load_steps import LoadStep
 from crescando.engine.statement.shape import Operation
+from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.scopes import common, merged, subtract
 from crescando.types import FULL_RING, ProcessId, Scope
@@ -35,6 +36,12 @@ def generation_path(generation: int) -> str:
     return f"generation-{generation:06}"
 
 
+class MissingReplicaError(DiskError):
+    """No up-to-date replica holds some rows; `nodes` are the members whose directories were not found."""
+
+    nodes: tuple[str, ...] = ()
+
+
 @dataclass(slots=True)
 class Replica:
     """One storage process's directory; `position`, `state` and `scope` are as of the end of its log."""
@@ -46,6 +53,8 @@ class Replica:
     state: stored.State
     scope: Scope
     has_log: bool = False
+    torn_segment: str = ""
+    """The path of the segment that ends in an invalid record, if any."""
 
     @classmethod
     def read(cls, source: Source, folder: str) -> Replica:
@@ -62,6 +71,9 @@ class Replica:
                     replica.scope = merged(common(replica.scope, scope_of(entry.keeps)))
         if log.torn:
             _log.warning("%s", log.torn)
+            # A crash while the log rolls over leaves an empty segment after the torn one.
+            paths = (segment_path(folder, number) for number in reversed(segments(source, folder)))
+            replica.torn_segment = next(filter(source.read, paths))
         return replica
 
     @property
@@ -86,12 +98,16 @@ class Replica:
 class Recovery:
     """The content of one generation, across one or more data directories; generation 0 is empty.
 
+    With `partial`, a key range without a replica is empty instead of an error.
+
     Attributes
     ----------
     position : int
         The highest recovered log position.
     state : State
         The configuration at that position.
+    missing : tuple of str
+        The nodes that were members at that position and whose directories were not found.
 
     Raises
     ------
@@ -99,7 +115,8 @@ class Recovery:
         If a file is damaged, or no up-to-date replica holds some key range.
     """
 
-    def __init__(self, sources: Sequence[Source], generation: int) -> None:
+    def __init__(self, sources: Sequence[Source], generation: int, *, partial: bool = False) -> None:
+        self.sources, self.generation = sources, generation
         root = generation_path(generation)
         folders = [(source, f"{root}/{name}") for source in sources for name in source.names(root)]
         self._replicas = [Replica.read(*each) for each in folders if _has_data(*each)]
@@ -110,10 +127,19 @@ class Recovery:
         held = merged(each for replica in self._current for each in replica.scope)
         present = {replica.name for replica in self._current if replica.scope}
         lacks_table = any(map(present.isdisjoint, filter(None, self.state.holders.values())))
-        if generation and (lacks_table or subtract([FULL_RING], held)):
-            names = self.state.members or [folder.rpartition("/")[2] for _, folder in folders] or ["*"]
-            absent = [f"{name}/{MANIFEST}" for name in names if all(name != x.name for x in self._current)]
-            raise damaged(sources[0], root, f"some rows have no replica left (missing: {', '.join(absent)})")
+        absent = [name for name in self.state.members if all(name != x.name for x in self._current)]
+        self.missing = tuple(sorted({name.rpartition(".")[0] for name in absent}))
+        if generation and not partial and (lacks_table or subtract([FULL_RING], held)):
+            names = absent if self.state.members else [x.rpartition("/")[2] for _, x in folders] or ["*"]
+            files = ", ".join(f"{name}/{MANIFEST}" for name in names)
+            cause = damaged(sources[0], root, f"some rows have no replica left (missing: {files})")
+            error = MissingReplicaError(cause.path, cause.problem)
+            error.nodes = self.missing
+            raise error
+
+    def torn_segments(self, source: Source) -> list[str]:
+        """Return the log segments in one source whose last record was skipped."""
+        return [x.torn_segment for x in self._replicas if x.source is source and x.torn_segment]
 
     def restore(
         self, me: ProcessId, arcs: Scope, engine: Engine, scratch: Callable[[], Engine]

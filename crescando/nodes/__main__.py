@@ -36,13 +36,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
         "--incarnation", type=int, required=True, help="1 for a founding member; higher on each restart"
     )
     parser.add_argument("--certificate", required=True, help="PEM file with the node's key and certificate")
+    parser.add_argument("--without", nargs="*", default=(), help="nodes that recovery does not wait for")
     parsed = parser.parse_args(arguments)
     logging.basicConfig(
         level=logging.WARNING, stream=sys.stderr, format=f"{parsed.name}: %(levelname)s %(name)s: %(message)s"
     )
     try:
         node = make_node(
-            read_cluster_file(parsed.file),
+            read_cluster_file(parsed.file).leaving_out(parsed.without),
             parsed.name,
             parsed.incarnation,
             certificate=parsed.certificate,

@@ -11,7 +11,7 @@ import math
 import re
 import tomllib
 import warnings
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, fields, replace
 from pathlib import Path
 from typing import Any
@@ -60,11 +60,19 @@ _CLUSTER: dict[str, type] = {
     "listen": str,
     "meter": bool,
     "data_dir": str,
+    "without": list,
 }
 _GROUP: dict[str, type] = {"count": int, "standby": int, "host": str, "port": int}
 _MONITORING: dict[str, type] = {"enabled": bool, "host": str, "port_offset": int, "ports": dict}
 _TYPES: dict[str, type] = {"int": int, "float": float, "str": str, "bool": bool}
-_SAID = {int: "an integer", float: "a number", str: "a string", bool: "true or false", dict: "a table"}
+_SAID = {
+    int: "an integer",
+    float: "a number",
+    str: "a string",
+    bool: "true or false",
+    dict: "a table",
+    list: "an array",
+}
 
 
 @dataclass(frozen=True, slots=True)
@@ -117,6 +125,8 @@ class ClusterFile:
         Each storage node keeps its log and checkpoints in a subdirectory with its name.
     network : SocketLimits
         Transport limits of each node.
+    without : tuple of str
+        Nodes that are gone for good: recovery does not wait for them, and the launcher does not start them.
     """
 
     path: Path
@@ -129,6 +139,32 @@ class ClusterFile:
     meter: bool = False
     network: SocketLimits = field(default_factory=SocketLimits)
     data_dir: Path | None = None
+    without: tuple[str, ...] = ()
+
+    @property
+    def remaining(self) -> tuple[Seat, ...]:
+        """The nodes that are not in `without`."""
+        return tuple(seat for seat in self.seats if seat.node not in self.without)
+
+    def leaving_out(self, nodes: Iterable[str]) -> ClusterFile:
+        """Return this file with more nodes in `without`.
+
+        Raises
+        ------
+        SpecError
+            If a node is unknown, a role would have no node left, or there is no ``data_dir``.
+        """
+        without = tuple(sorted({*self.without, *(self.seat(node).node for node in nodes)}))
+        if without and self.data_dir is None:
+            raise SpecError("only a cluster with cluster.data_dir can start without some of its nodes")
+        file = replace(self, without=without)
+        for kind, role in _KINDS.items():
+            if all(seat.role != role for seat in file.remaining):
+                raise SpecError(
+                    f"no node of [{kind}] is left without {', '.join(without)}; assign one to another host "
+                    "under [addresses]"
+                )
+        return file
 
     def seat(self, node: str) -> Seat:
         """Return the entry of the named node.
@@ -204,6 +240,9 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         raise SpecError('durability requires a directory; set cluster.data_dir, such as data_dir = "data"')
     seats = _seats(groups, spec, tables.get("addresses", {}))
     _checked("labels", spec.labels, {seat.node: dict for seat in seats if seat.role == "storage"})
+    without = cluster.get("without", [])
+    if not all(isinstance(node, str) for node in without):
+        raise SpecError(f'cluster.without must be an array of node names, such as ["s2"], not {without!r}')
     return ClusterFile(
         path=path,
         name=name,
@@ -215,7 +254,7 @@ def _made(path: Path, tables: Mapping[str, Any]) -> ClusterFile:
         meter=cluster.get("meter", False),
         data_dir=Path(cluster["data_dir"]) if "data_dir" in cluster else None,
         network=_network(tables.get("network", {})),
-    )
+    ).leaving_out(without)
 
 
 def _network(table: Mapping[str, Any]) -> SocketLimits:

@@ -18,12 +18,15 @@ import socket
 import subprocess
 import sys
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Literal
 
 from crescando.composition.components import Components
-from crescando.errors import CrescandoError
+from crescando.durability.disk import LocalDisk
+from crescando.durability.set_aside import HINT, describe_set_aside, set_aside_paths
+from crescando.errors import CrescandoError, DiskError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.files import certificate_for, client_credentials, file_of
 from crescando.nodes.health import Health, NodeHealth, look
@@ -257,6 +260,9 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
     except CrescandoError as error:
         yield Finding("nodes", "warning", f"cannot query the nodes: {error}")
     health = look(file, credentials) if credentials is not None else None
+    reported = () if health is None else (path for node in health.nodes for path in node.set_aside)
+    if paths := tuple(sorted({*set_aside_here(file), *reported})):
+        yield Finding("stored data", "warning", describe_set_aside(paths), HINT)
     if health is None or not any(node.described for node in health.nodes):
         yield from _free_ports(file)
         return
@@ -280,6 +286,16 @@ def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
             + " and ".join(f"crescando replace {process.node}" for process in sorted(health.config.failed))
             + "; or set healing.action to replace",
         )
+
+
+def set_aside_here(file: ClusterFile) -> tuple[str, ...]:
+    """Return the files that were set aside in the data directories on this host."""
+    paths: list[str] = []
+    for seat in file.seats:
+        if file.data_dir is not None and seat.role == "storage":
+            with suppress(DiskError):  # The directory may belong to the service's user.
+                paths += set_aside_paths(LocalDisk((file.data_dir / seat.node).expanduser().absolute()))
+    return tuple(paths)
 
 
 def _node_mend(file: ClusterFile, node: NodeHealth) -> str:
@@ -344,7 +360,7 @@ def _free_ports(file: ClusterFile) -> Iterator[Finding]:
     if not Components.of(file.spec).uses_tcp:
         return
     n_free = 0
-    here = [seat for seat in file.seats if file.listen or _is_here(seat)]
+    here = [seat for seat in file.remaining if file.listen or _is_here(seat)]
     for seat in here:
         with socket.socket(_family(seat), socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

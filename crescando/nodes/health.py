@@ -13,6 +13,7 @@ from typing import Any
 from msgspec import structs
 
 from crescando.administration.status import changes_of, extent, healing_obstacle, replication_of
+from crescando.durability.set_aside import HINT, describe_set_aside
 from crescando.errors import RemoteProtocolError
 from crescando.nodes.clusterfile import ClusterFile, Seat
 from crescando.nodes.discovery import Heard, describe_all
@@ -48,6 +49,11 @@ class NodeHealth:
     described: Described | None = None
     clock_s: float = 0.0
     is_removed: bool = False
+
+    @property
+    def set_aside(self) -> tuple[str, ...]:
+        """The paths, on the node's host, of stored files that recovery did not use."""
+        return () if self.described is None else self.described.set_aside
 
 
 @dataclass(frozen=True, slots=True)
@@ -105,6 +111,7 @@ class Health:
                     "pid": None if node.described is None else node.described.pid,
                     "fault": node.fault,
                     "is_removed": node.is_removed,
+                    "set_aside": list(node.set_aside),
                     "readiness": None if node.described is None else node.described.readiness,
                     "position": None if node.host is None else node.host.position,
                     "counters": {} if node.host is None else node.host.counters,
@@ -125,6 +132,10 @@ class Health:
         for problem in self.problems:
             yield f"  {problem.message}"
             yield f"    hint: {problem.hint}"
+        for node in self.nodes:
+            if node.set_aside:
+                yield f"  warning: on {node.seat.node}, {describe_set_aside(node.set_aside)}"
+                yield f"    hint: {HINT}"
         for node in self.nodes:
             host = node.host
             name = f"{node.seat.role}/{node.seat.node}" if host is None else str(host.process)
@@ -171,7 +182,9 @@ def look(file: ClusterFile, credentials: FileCredentials) -> Health:
     """Ask every node of a cluster file how it is."""
     told = describe_all(file, credentials, [seat.node for seat in file.seats])
     config = _newest(told)
-    retired = () if config is None else config.retired
+    retired = set(() if config is None else config.retired)
+    replies = [heard.described for heard in told.values() if isinstance(heard, Heard)]
+    retired.update(node for reply in replies for node in reply.without if isinstance(told.get(node), str))
     nodes = tuple(_health_of(seat, told[seat.node], is_retired=seat.node in retired) for seat in file.seats)
     return _assess(file.name, nodes, config, is_durable=file.data_dir is not None)
 

@@ -14,7 +14,6 @@ import selectors
 import signal
 import socket
 import subprocess
-import sys
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
@@ -32,6 +31,7 @@ from crescando.nodes.lifecycle import END_S, ENDED, READY_S
 from crescando.nodes.logs import cut_logs, last_lines
 from crescando.nodes.run_directory import FOLDER, LOOK_S, Running, remove, take, write_record
 from crescando.roles.membership import LEFT
+from crescando.runtime.children import python_command
 from crescando.warming import compiling
 
 RESTART_S = 1.0
@@ -138,9 +138,9 @@ class Launcher:
             # From here on `down` finds it.
             self._write_record()
             _check_ports(self.file)
-            certificates = {seat.node: certificate_for(self.file, seat) for seat in self.file.seats}
+            certificates = {seat.node: certificate_for(self.file, seat) for seat in self.file.remaining}
             self._warm()
-            for seat in self.file.seats:
+            for seat in self.file.remaining:
                 self._spawn(seat, certificates[seat.node], 1 if seat.is_founding else 2)
             self._write_record()
         except OSError as error:
@@ -160,8 +160,10 @@ class Launcher:
             )
 
     def _spawn(self, seat: Seat, certificate: Path, incarnation: int) -> None:
-        command = [sys.executable, "-m", self._module, str(self.file.path.resolve()), seat.node]
+        command = python_command(self._module, str(self.file.path.resolve()), seat.node)
         command += ["--incarnation", str(incarnation), "--certificate", str(certificate.resolve())]
+        if self.file.without:
+            command += ["--without", *self.file.without]
         with (self.folder / f"{seat.node}.log").open("ab") as log:
             process = subprocess.Popen(
                 command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log, start_new_session=True
@@ -349,7 +351,7 @@ def _check_ports(file: ClusterFile) -> None:
     """See that every port is free, before anything is started."""
     if not Components.of(file.spec).uses_tcp:
         return
-    for seat in file.seats:
+    for seat in file.remaining:
         family = socket.AF_INET6 if ":" in seat.host else socket.AF_INET
         with socket.socket(family, socket.SOCK_STREAM) as probe:
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)

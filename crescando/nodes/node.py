@@ -356,6 +356,9 @@ class Node:
     async def _present_routers(self) -> tuple[ProcessId, ...]:
         """Find a router that runs, and give the members as it knows them."""
         others = [s.process for s in self.file.seats if s.role == "router" and s.node != self.me.node]
+        if self._startup is not None:
+            absent = self._startup.absent
+            others.sort(key=lambda other: other.node in absent)  # Asking a lost host takes a whole timeout.
         patience = _Patience(f"{self.me} is waiting for a router in order to join the cluster")
         while True:
             for other in others:
@@ -374,8 +377,10 @@ class Node:
         )
 
     async def _everybody_has_been_there(self) -> None:
+        absent = self._startup.absent if self._startup else ()
+        founders = [seat for seat in self.file.seats if seat.is_founding and seat.node not in absent]
         await self._have_been_there(
-            [seat for seat in self.file.seats if seat.is_founding and seat.role in ("storage", "super")],
+            [seat for seat in founders if seat.role in ("storage", "super")],
             f"{self.me} is waiting for the processes it supervises",
         )
 
@@ -434,6 +439,8 @@ class Node:
             readiness=self.readiness(),
             is_stopping=self._is_stopping,
             plugins=self._components.plugins,
+            set_aside=self._startup.set_aside() if self._startup else (),
+            without=(*self.file.without, *self._startup.absent) if self._startup else (),
         )
 
 

@@ -1,7 +1,8 @@
 """How a node of a cluster with ``data_dir`` starts: by joining the running cluster, or by recovering it.
 
 Recovery requires every node of the cluster file, because any of them might hold the newest data or
-still be serving. The nodes poll each other through three barriers:
+still be serving. The exceptions are nodes that an operator has declared gone (``--without``) and that do
+not respond. The nodes poll each other through three barriers:
 
 1. `AGREED`: all have seen the same set of waiting nodes, so no log can grow any more.
 2. `RECOVERED`: every storage node has written the new generation, so the old one may be deleted.
@@ -17,19 +18,20 @@ import hashlib
 import logging
 import os
 import time
-from collections.abc import Callable
-from contextlib import ExitStack
+from collections.abc import Callable, Collection, Iterable
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 
 import msgspec
 from msgspec.structs import replace
 
-from crescando.composition.assembly import Assembly
+from crescando.composition.assembly import Assembly, Names
 from crescando.composition.durable import resumed
-from crescando.durability.directory import MARKER, DataDirectory, locked
+from crescando.durability.directory import DataDirectory, locked
 from crescando.durability.disk import Source
-from crescando.durability.format import State
-from crescando.durability.recovery import Recovery
+from crescando.durability.format import MARKER, State
+from crescando.durability.recovery import MissingReplicaError, Recovery
+from crescando.durability.set_aside import set_aside_paths
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.nodes.clusterfile import ClusterFile, Seat
@@ -66,12 +68,17 @@ class DurableStartup:
     ----------
     activity : str
         What the node is doing or waiting for.
+    absent : tuple of str
+        The nodes that the current generation began without.
     """
 
     def __init__(self, file: ClusterFile, seat: Seat, stop: Callable[[str], None]) -> None:
         assert file.data_dir is not None
         self.activity = "it is starting"
+        self.absent: tuple[str, ...] = ()
         self._file, self._seat, self._stop = file, seat, stop
+        self._nodes = [each.node for each in file.seats]
+        self._set_aside: tuple[str, ...] = ()
         self._storages = [each.node for each in file.seats if each.role == "storage"]
         self._directory: DataDirectory | None = None
         with ExitStack() as stack:
@@ -81,6 +88,13 @@ class DurableStartup:
             self.close = stack.pop_all().close
         self._state = self._waiting()
         self._report_at_s = time.monotonic() + REPORT_S
+
+    def set_aside(self) -> tuple[str, ...]:
+        """Return the paths of this node's files that were set aside and still exist."""
+        if self._set_aside and self._directory is not None:  # Otherwise the event loop does no disk I/O.
+            with suppress(DiskError):
+                self._set_aside = set_aside_paths(self._directory.disk)
+        return self._set_aside
 
     def answer(self, peer: ProcessId, question: AskStartup | ReadFile) -> Startup | FileContent:
         """Answer another node."""
@@ -96,11 +110,11 @@ class DurableStartup:
     async def run(self, asking: Asking, make_engine: Callable[[], Engine]) -> Start:
         """Wait until this node can join or the cluster has recovered."""
         while True:
-            states = await self._poll(asking)
+            states = await self._poll(asking, self._nodes)
             view = hashlib.sha256(repr(sorted((n, s.token) for n, s in states.items())).encode()).hexdigest()[
                 :32
             ]
-            is_complete = len(states) == len(self._file.seats)
+            is_complete = self._gone(states).union(states).issuperset(self._nodes)
             start = None
             if is_complete and all(s.phase == WAITING or s.view == view for s in states.values()):
                 try:
@@ -115,32 +129,43 @@ class DurableStartup:
             await asyncio.sleep(POLL_S)
 
     def _waiting(self) -> Startup:
-        state = Startup(os.urandom(16).hex(), WAITING)
+        state = Startup(os.urandom(16).hex(), WAITING, without=self._file.without)
         if self._directory is None:
             return state
+        marker = self._directory.marker
         return replace(
-            state, store=self._directory.marker.store, generation=self._directory.marker.generation
+            state,
+            store=marker.store,
+            generation=marker.generation,
+            start=marker.start,
+            prepared=marker.prepared,
         )
 
-    async def _poll(self, asking: Asking, restart: str = "") -> dict[str, Startup]:
-        others = [seat.node for seat in self._file.seats if seat != self._seat]
+    def _gone(self, states: dict[str, Startup]) -> set[str]:
+        """Return the nodes that do not respond and that any responding node was told not to wait for."""
+        return {node for state in states.values() for node in state.without if node not in states}
+
+    async def _poll(self, asking: Asking, nodes: Iterable[str], restart: str = "") -> dict[str, Startup]:
+        others = [node for node in nodes if node != self._seat.node]
         replies = await asyncio.gather(*(asking.request(node_of(x), AskStartup(restart)) for x in others))
         states = {
             node: reply for node, reply in zip(others, replies, strict=True) if isinstance(reply, Startup)
-        }
-        absent = ", ".join(node for node in others if node not in states)
-        self.activity = (
-            f"recovery needs every node; start {absent}" if absent else "the cluster is recovering from disk"
-        )
-        if absent and time.monotonic() > self._report_at_s:
-            self._report_at_s = time.monotonic() + REPORT_S
-            _log.warning("%s is waiting: %s", self._seat.node, self.activity)
-        return states | {self._seat.node: self._state}
+        } | {self._seat.node: self._state}
+        self.activity = "the cluster is recovering from disk"
+        if absent := [node for node in others if node not in states and node not in self._gone(states)]:
+            self.activity = (
+                f"recovery needs every node; start {', '.join(absent)}, or, if a host is gone for good, name "
+                f"its nodes: crescando up --without {','.join(absent)}"
+            )
+            if time.monotonic() > self._report_at_s:
+                self._report_at_s = time.monotonic() + REPORT_S
+                _log.warning("%s is waiting: %s", self._seat.node, self.activity)
+        return states
 
     async def _barrier(self, asking: Asking, phase: int, agreed: dict[str, Startup]) -> dict[str, Startup]:
         self._state = replace(self._state, phase=phase)
         while True:
-            states = await self._poll(asking)
+            states = await self._poll(asking, agreed)
             if any(
                 s.token != agreed[n].token or s.view not in ("", self._state.view) for n, s in states.items()
             ):
@@ -159,34 +184,111 @@ class DurableStartup:
                 f"{' and '.join(stores.values())} hold data of different stores; check data_dir on each host",
             )
         store, generation = next(iter(stores), view), max(state.generation for state in states.values())
+        absent = [node for node in self._nodes if node not in states]
+        self._file.leaving_out(absent)  # Each role needs a node.
+        storages = [node for node in self._storages if node in states]
+        start = self._start_of(generation, {node: states[node] for node in storages})
         self._state = replace(self._state, view=view)
         await self._barrier(asking, AGREED, states)
         me, directory = self._seat.process, self._directory
         founded: tuple[Engine, Journal] | tuple[()] = ()
         if directory is not None:
+            if start and start == directory.marker.prepared:  # The last start was interrupted here.
+                await asyncio.to_thread(directory.commit, store, generation, start)
             loop = asyncio.get_running_loop()
-            sources: list[Source] = [directory.disk]
-            sources += [RemoteSource(asking, loop, node, view) for node in self._storages if node != me.node]
-            recovery = await asyncio.to_thread(Recovery, sources, generation)
-            self._state = replace(
-                self._state, genesis=msgspec.msgpack.encode((recovery.state, recovery.position))
-            )
+            # Files of another start have their own history, so their logs must not be merged with these.
+            sources: list[Source] = [
+                directory.disk if node == me.node else RemoteSource(asking, loop, node, view)
+                for node in sorted(storages, key=lambda node: node != me.node)
+                if not start or start in (states[node].start, states[node].prepared)
+            ]
+            recovery = await asyncio.to_thread(self._read, sources, generation, absent)
+            genesis = msgspec.msgpack.encode((recovery.state, recovery.position, absent))
+            self._state = replace(self._state, genesis=genesis)
             config = self._assembly().config
-            await asyncio.to_thread(directory.begin, generation + 1)
+            await asyncio.to_thread(directory.begin, recovery)
             if config.is_member(me):
                 founded = await asyncio.to_thread(directory.found, me, config, recovery, make_engine)
+            await asyncio.to_thread(directory.prepare, recovery, view)
         recovered = await self._barrier(asking, RECOVERED, states)
-        if directory is not None:
-            await asyncio.to_thread(directory.commit, store, generation + 1)
-        genesis = recovered[self._storages[0]].genesis
-        self._state = replace(self._state, store=store, generation=generation + 1, genesis=genesis)
+        await self._commit(store, generation + 1, view, recovered[storages[0]].genesis)
         await self._barrier(asking, COMMITTED, states)
-        is_founder = self._seat.is_founding if directory is None else bool(founded)
-        return Start(me, self._assembly(), *founded) if is_founder else self._as_joiner()
+        assembly = self._assembly()
+        if founded or me in (*assembly.names.routers, *assembly.names.supers):
+            return Start(me, assembly, *founded)
+        return self._as_joiner()
+
+    def _start_of(self, generation: int, storages: dict[str, Startup]) -> str:
+        """Return the cluster start that began the generation to recover; empty if none is recorded."""
+        if not generation and len(storages) < len(self._storages):
+            absent = ", ".join(node for node in self._storages if node not in storages)
+            raise DiskError(
+                str(self._file.data_dir),
+                f"cannot start without {absent}: no other node has stored data; check data_dir on each host, "
+                "or start every node",
+            )
+        starts = {state.start: node for node, state in storages.items() if state.generation == generation}
+        if len(starts) > 1:
+            raise DiskError(
+                str(self._file.data_dir),
+                f"{' and '.join(starts.values())} were started separately and may hold different writes; "
+                "stop one and start the cluster --without it; its files are set aside when it rejoins",
+            )
+        return next(iter(starts), "")
+
+    def _read(self, sources: list[Source], generation: int, absent: Collection[str]) -> Recovery:
+        """Read a generation; if rows are missing, name the change that caused it."""
+        try:
+            recovery = Recovery(sources, generation)
+        except MissingReplicaError as error:
+            if unlisted := ", ".join(node for node in error.nodes if node not in self._storages):
+                problem = (
+                    f"some rows are stored only on {unlisted}, which the cluster file no longer lists; raise "
+                    "storages.count again, start the cluster, and move the rows with 'crescando contract' "
+                    "before you lower it"
+                )
+            elif any(node in absent for node in error.nodes or self._storages):
+                problem = (
+                    f"cannot start without {', '.join(absent)}: the other nodes do not cover every key "
+                    f"range; start {' or '.join(error.nodes or absent)} with its data directory, on any "
+                    "host, or restore a backup into a new cluster"
+                )
+            else:
+                problem = (
+                    f"some rows have no replica left; mount the data directory of "
+                    f"{', '.join(error.nodes or self._storages)} and start again, or, if it is lost, restore "
+                    "a backup into a new cluster"
+                )
+            raise DiskError(str(self._file.data_dir), problem) from error
+        if recovery.missing:
+            _log.warning(
+                "recovering without the files of %s; any write that only those files hold is missing",
+                ", ".join(recovery.missing),
+            )
+        return recovery
+
+    async def _commit(self, store: str, generation: int, start: str, genesis: bytes) -> None:
+        if self._directory is not None:
+            await asyncio.to_thread(self._directory.commit, store, generation, start)
+            self._set_aside = await asyncio.to_thread(set_aside_paths, self._directory.disk)
+        self._state = replace(self._state, store=store, generation=generation, start=start, genesis=genesis)
+        self.absent = self._genesis()[2]
+
+    def _genesis(self) -> tuple[State, int, tuple[str, ...]]:
+        return msgspec.msgpack.decode(self._state.genesis, type=tuple[State, int, tuple[str, ...]])
 
     def _assembly(self) -> Assembly:
-        state, position = msgspec.msgpack.decode(self._state.genesis, type=tuple[State, int])
-        return resumed(self._file.spec, state, position, self._storages)
+        state, position, absent = self._genesis()
+        spec, seats = self._file.spec, [seat for seat in self._file.seats if seat.node not in absent]
+        routers, storages, supers = (
+            tuple(seat.process for seat in seats if seat.role == role)
+            for role in ("router", "storage", "super")
+        )
+        # Standbys take the places of absent founders.
+        names = Names(
+            routers[: spec.routers], storages[: spec.storages], supers[: spec.supers], routers[spec.routers :]
+        )
+        return resumed(spec, state, position, [process.node for process in storages], names)
 
     def _as_joiner(self) -> Start:
         me = self._seat.process._replace(incarnation=time.time_ns() // 1_000_000)
@@ -199,22 +301,19 @@ class DurableStartup:
         loss = self._loss(states, described)
         if loss:
             if is_complete and self._file.restart:
-                await self._poll(asking, loss)
+                await self._poll(asking, states, loss)
             self.activity = f"{loss}; restart every node to recover from disk"
             return None
         if not any(each.config and any(host.is_ready for host in each.hosts) for each in described.values()):
             return None
         current, own = states[running[0]], self._state
-        if self._directory is not None:
-            if own.store not in ("", current.store) or own.generation > current.generation:
-                raise DiskError(
-                    self._directory.disk.describe(MARKER),
-                    "does not belong to the running cluster; check data_dir, or move the directory away",
-                )
-            await asyncio.to_thread(self._directory.commit, current.store, current.generation)
-        self._state = replace(
-            own, store=current.store, generation=current.generation, genesis=current.genesis
-        )
+        is_foreign = own.store not in ("", current.store) or own.generation > current.generation
+        if self._directory is not None and is_foreign:
+            raise DiskError(
+                self._directory.disk.describe(MARKER),
+                "does not belong to the running cluster; check data_dir, or move the directory away",
+            )
+        await self._commit(current.store, current.generation, current.start, current.genesis)
         return self._as_joiner()
 
     def _loss(self, states: dict[str, Startup], described: dict[str, Described]) -> str:
@@ -222,6 +321,8 @@ class DurableStartup:
 
         def is_gone(process: ProcessId) -> bool:
             if process.node in states and states[process.node].phase == WAITING:
+                return True
+            if process.node in self._gone(states):
                 return True
             return process.node in described and any(
                 x.process != process for x in described[process.node].hosts

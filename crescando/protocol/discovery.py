@@ -67,7 +67,8 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
     if it is not; `is_stopping` is set once it has been signalled to stop. `plugins` are its components.
     `read_refusal` and `change_refusal` are set if consensus lacks read rounds or reconfiguration.
-    `consensus_problem` is a message and a hint from the consensus plug-in.
+    `consensus_problem` is a message and a hint from the consensus plug-in. `set_aside` are the paths of
+    stored files that recovery did not use, and `without` the nodes that the cluster started without.
     """
 
     version: str
@@ -84,6 +85,8 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
     read_refusal: str = ""
     change_refusal: str = ""
     consensus_problem: tuple[str, str] | None = None
+    set_aside: tuple[str, ...] = ()
+    without: tuple[str, ...] = ()
 
 
 NOBODY_LEADS = "no router leads"
@@ -132,6 +135,9 @@ class Startup(msgspec.Struct, frozen=True, array_like=True, tag="startup"):
     store: str = ""
     generation: int = 0
     genesis: bytes = b""
+    start: str = ""
+    prepared: str = ""
+    without: tuple[str, ...] = ()
 
 
 class ReadFile(msgspec.Struct, frozen=True, array_like=True, tag="read-file"):

@@ -56,6 +56,12 @@ class SimulatedDisk:
     def link(self, source: str, target: str) -> None:
         self.write(target, self.read(source))
 
+    def move(self, source: str, target: str) -> None:
+        self.interrupt()
+        for files in (self.durable, self._unsynced):
+            for name in [name for name in files if name.startswith(f"{source}/")]:
+                files[target + name[len(source) :]] = files.pop(name)
+
     def remove(self, path: str) -> None:
         for name in [name for name in self.durable if f"{name}/".startswith(f"{path}/")]:
             self.interrupt()
