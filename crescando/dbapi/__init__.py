@@ -1,7 +1,7 @@
 """A PEP 249 driver and a SQLAlchemy dialect.
 
 The entry point is `connect`, in ``connection``. ``stores`` shares stores between connections. Only SQLAlchemy
-loads ``dialect``, with its ``compiler``, ``column_types`` and ``sequences``.
+loads ``dialect``, with its ``compiler``, ``intervals``, ``column_types`` and ``sequences``.
 """
 
 from crescando.dbapi.connection import Connection, Cursor, connect

@@ -4,15 +4,14 @@
 from __future__ import annotations
 
 import warnings
-from datetime import timedelta
 from typing import Any
 
-from sqlalchemy import BindParameter, Double, Interval, bindparam, cast, exc
+from sqlalchemy import Double, bindparam, cast, exc
 from sqlalchemy.sql import compiler
-from sqlalchemy.types import TypeEngine
 
 from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.errors import UnenforcedConstraintWarning
+from crescando.dbapi.intervals import IntervalCompiler
 
 OMITTED = "-- omitted: crescando has no indexes or secondary constraints"
 """Stands for a DDL statement that the dialect does not execute."""
@@ -25,7 +24,7 @@ class Preparer(compiler.IdentifierPreparer):
         return quote_name(value) != value or super()._requires_quotes(value)
 
 
-class StatementCompiler(compiler.SQLCompiler):
+class StatementCompiler(IntervalCompiler):
     """Compiles queries and writes."""
 
     key_column: Any = None
@@ -73,11 +72,29 @@ class StatementCompiler(compiler.SQLCompiler):
         # SQLAlchemy's cast to NUMERIC would overflow for large divisors.
         return f"{self.process(binary.left, **kw)} / {self.process(cast(binary.right, Double), **kw)}"
 
-    def visit_add_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
-        operands = (self.process(_as_interval(each), **kw) for each in (binary.left, binary.right))
-        return compiler.OPERATORS[operator].join(operands)
+    def visit_aggregate_strings_func(self, fn: Any, **kw: Any) -> str:
+        return f"string_agg{self.function_argspec(fn, **kw)}"
 
-    visit_sub_binary = visit_add_binary
+    def visit_date_trunc_func(self, fn: Any, **kw: Any) -> str:
+        # The unit determines the operator, so the store does not accept it as a parameter.
+        arguments = [
+            self.process(each, **(kw if index else kw | {"literal_execute": True}))
+            for index, each in enumerate(fn.clauses)
+        ]
+        return f"{fn.name}({', '.join(arguments)})"
+
+    visit_date_part_func = visit_date_trunc_func
+
+    def visit_localtimestamp_func(self, fn: Any, **kw: Any) -> str:
+        return "CAST(now() AS TIMESTAMP_NTZ)"
+
+    def visit_localtime_func(self, fn: Any, **kw: Any) -> str:
+        return "substr(CAST(CAST(now() AS TIMESTAMP_NTZ) AS TEXT), 12)"
+
+    visit_current_time_func = visit_localtime_func
+
+    def visit_sysdate_func(self, fn: Any, **kw: Any) -> str:
+        return "now()"
 
     def visit_json_getitem_op_binary(self, binary: Any, operator: Any, **kw: Any) -> str:
         raise exc.CompileError(
@@ -85,19 +102,6 @@ class StatementCompiler(compiler.SQLCompiler):
         )
 
     visit_json_path_getitem_op_binary = visit_json_getitem_op_binary
-
-
-class _IntervalLiteral(TypeEngine[timedelta]):
-    def literal_processor(self, dialect: Any) -> Any:
-        return lambda value: f"INTERVAL '{value // timedelta(microseconds=1)} microseconds'"
-
-
-def _as_interval(operand: Any) -> Any:
-    """Render a timedelta as a literal at execution, because the store has no interval parameters."""
-    if isinstance(operand, BindParameter) and isinstance(operand.type, Interval):
-        operand = operand.render_literal_execute()
-        operand.type = _IntervalLiteral()
-    return operand
 
 
 class SchemaCompiler(compiler.DDLCompiler):

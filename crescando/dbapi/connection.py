@@ -87,14 +87,15 @@ class Connection:
         self._autocommit = bool(autocommit)
         self._transaction: Any = None
         self._is_closed = False
+        self._pid = os.getpid()
         if shared is not None:
             self._finalizer = weakref.finalize(self, shared.release_later)
             self._finalizer.atexit = False
 
     @property
     def closed(self) -> bool:
-        """Whether the connection or its store is closed."""
-        return self._is_closed or self.store.is_closed
+        """Whether the connection or its store is closed. In a forked child, inherited ones are."""
+        return self._is_closed or self.store.is_closed or self._pid != os.getpid()
 
     @property
     def in_transaction(self) -> bool:
@@ -165,6 +166,8 @@ class Connection:
             self.close()
 
     def _check(self) -> None:
+        if self._pid != os.getpid():
+            raise InterfaceError("a connection cannot be used in a forked process; open a new one")
         if self.closed:
             raise InterfaceError(
                 f"the {'connection' if self._is_closed else 'store'} is closed; open a new one"

@@ -21,7 +21,6 @@ _NUMERIC_OPTIONS: dict[str, Callable[[str], object]] = {
     **dict.fromkeys(("routers", "storages", "supers", "replication", "seed"), int),
     **dict.fromkeys(("timeout_s", "connect_s"), float),
 }
-_EXPLICIT_KEYS = "crescando_explicit_keys"
 
 
 class _ExecutionContext(default.DefaultExecutionContext):
@@ -34,16 +33,11 @@ class _ExecutionContext(default.DefaultExecutionContext):
     def _generate_keys(self, column: Any, names: tuple[str, ...]) -> None:
         driver, table = _driver(self.root_connection), column.table.name
         cells = [(row, name) for row in self.compiled_parameters for name in names]
-        # The counter cannot see keys that this transaction has supplied but not committed.
-        explicit = self.root_connection.info.setdefault(_EXPLICIT_KEYS, {})
-        if not driver.in_transaction:
-            explicit.clear()
-        given = [int(row[name]) for row, name in cells if isinstance(row[name], Integral)]
-        explicit[table] = max([explicit.get(table, 0), *given])
         if missing := [(row, name) for row, name in cells if row[name] is None]:
+            given = max((int(row[name]) for row, name in cells if isinstance(row[name], Integral)), default=0)
             with translated():
                 schema = _find(driver, table)
-                keys = sequences.allocate(driver, schema, column.name, len(missing), explicit[table])
+                keys = sequences.allocate(driver, schema, column.name, len(missing), given)
             for (row, name), key in zip(missing, keys, strict=True):
                 row[name] = key
 
@@ -119,13 +113,14 @@ class CrescandoDialect(default.DefaultDialect):
 
     def connect(self, *cargs: Any, **cparams: Any) -> Any:
         # An extra connection keeps the store open while the pool is empty or replaces its connections.
-        if not self._keepers:
+        if all(keeper.closed for keeper in self._keepers):
             self._keepers.append(dbapi.connect(*cargs, **cparams))
         return dbapi.connect(*cargs, **cparams)
 
     @classmethod
     def engine_created(cls, engine: Engine) -> None:
         event.listen(engine, "engine_disposed", _close_keepers)
+        event.listen(engine, "checkout", _replace_if_closed)
 
     def is_disconnect(self, e: Exception, connection: Any, cursor: Any) -> bool:
         return isinstance(e, dbapi.InterfaceError) and connection is not None and connection.closed
@@ -200,6 +195,12 @@ class CrescandoDialect(default.DefaultDialect):
 def _close_keepers(engine: Any) -> None:
     while engine.dialect._keepers:
         engine.dialect._keepers.pop().close()
+
+
+def _replace_if_closed(dbapi_connection: Any, record: Any, proxy: Any) -> None:
+    """Make the pool replace a connection that a fork inherited, also without ``pool_pre_ping``."""
+    if dbapi_connection.closed:
+        raise exc.DisconnectionError("the connection is closed or belongs to the parent process")
 
 
 def _driver(connection: Any) -> dbapi.Connection:

@@ -7,6 +7,8 @@ from __future__ import annotations
 
 from functools import partial
 
+from crescando.client.expressions.expression import Identifier, resolve
+from crescando.client.serializable.overlay import KeylessOverlay
 from crescando.client.sql.parsing import quote_name
 from crescando.dbapi.connection import Connection
 from crescando.errors import UnknownTableError
@@ -22,10 +24,11 @@ _ADVANCE = (
 
 
 def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int) -> range:
-    """Reserve keys greater than `above`, all committed keys and all keys reserved before."""
+    """Reserve keys greater than `above`, the keys that the connection sees and all keys reserved before."""
     sql = partial(connection.store.sql, timeout_s=connection.timeout_s)
     [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
-    parameters = {"table": schema.id, "n": n_keys, "at_least": max(largest or 0, above) + n_keys}
+    floor = max(largest or 0, above, _largest_uncommitted(connection, schema, column))
+    parameters = {"table": schema.id, "n": n_keys, "at_least": floor + n_keys}
     try:
         result = sql(_ADVANCE, parameters)
     except UnknownTableError:
@@ -33,3 +36,18 @@ def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: i
         result = sql(_ADVANCE, parameters)
     [(last,)] = result.rows()
     return range(last - n_keys + 1, last + 1)
+
+
+def _largest_uncommitted(connection: Connection, schema: TableSchema, column: str) -> int:
+    """Return the largest key in the transaction's write set, or 0.
+
+    A query in the transaction would depend on all keys, and so conflict with every concurrent insert.
+    """
+    transaction = connection._transaction
+    overlay = None if transaction is None else transaction._desk._overlays.get(schema.name)
+    if overlay is None:
+        return 0
+    names = [each.name for each in overlay.layout.schema.columns]
+    place = names.index(resolve(Identifier(column), names))
+    held = overlay._held() if isinstance(overlay, KeylessOverlay) else overlay._rows.items()
+    return max((row[place] or 0 for _, row in held if row is not None), default=0)

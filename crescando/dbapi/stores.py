@@ -11,6 +11,7 @@ from uuid import uuid4
 from weakref import WeakValueDictionary
 
 import crescando
+from crescando.client.futures.promise import lock_of_process
 from crescando.client.store import Session
 from crescando.dbapi.errors import ProgrammingError
 
@@ -27,6 +28,7 @@ class SharedStore:
         self._store: Session | None = None
         self._options: dict[str, Any] = {}
         self._n_users = 0
+        self._pid = os.getpid()
 
     def acquire(self, options: dict[str, Any]) -> Session:
         """Return the store, opening it if necessary."""
@@ -43,6 +45,8 @@ class SharedStore:
 
     def release(self) -> None:
         """Undo one `acquire`."""
+        if self._pid != os.getpid():
+            return  # The store is the parent's, and the lock may have been held during the fork.
         with self._lock:
             self._n_users -= 1
             if self._n_users == 0 and self._store is not None:
@@ -55,7 +59,7 @@ class SharedStore:
 
 
 _shared: WeakValueDictionary[tuple[int, str, str], SharedStore] = WeakValueDictionary()
-_lock = threading.Lock()
+_lock = lock_of_process()
 
 
 def private_memory() -> str:

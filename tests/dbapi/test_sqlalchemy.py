@@ -2,6 +2,7 @@
 
 import datetime as dt
 import enum
+import multiprocessing
 import uuid
 from concurrent.futures import ThreadPoolExecutor
 from decimal import Decimal
@@ -13,6 +14,7 @@ from sqlalchemy import orm
 
 import crescando
 from crescando import dbapi
+from crescando.certificates import Authority
 from crescando.dbapi.dialect import CrescandoDialect
 
 pytestmark = pytest.mark.filterwarnings("error::sqlalchemy.exc.SAWarning", "error::crescando.dbapi.Warning")
@@ -185,6 +187,60 @@ def test_generated_keys(engine, store, t):
     t.create(engine)
     with engine.begin() as connection:
         assert connection.scalar(t.insert().returning(t.c.id)) == 1
+
+
+@pytest.mark.parametrize(
+    "supply",
+    [
+        lambda connection, t: connection.exec_driver_sql("INSERT INTO T (id) VALUES (3), (7)"),
+        lambda connection, t: connection.execute(t.insert().from_select(["id"], sa.select(sa.literal(7)))),
+        lambda connection, t: connection.execute(t.insert().values(id=sa.literal(3) + 4)),
+        lambda connection, t: connection.connection.cursor().executemany(
+            "INSERT INTO t (id) VALUES (?)", [(7,)]
+        ),
+    ],
+)
+@pytest.mark.parametrize("key", ["PRIMARY KEY", ""])
+def test_generated_keys_follow_uncommitted_rows(engine, store, supply, key):
+    store.sql(f"CREATE TABLE t (name TEXT, id INT {key})")
+    t = sa.Table("t", sa.MetaData(), sa.Column("id", sa.Integer, primary_key=True))
+    with engine.begin() as first:
+        supply(first, t)
+        assert first.execute(t.insert()).inserted_primary_key == (8,)
+        with engine.begin() as second:  # Must not make the first transaction conflict.
+            assert second.execute(t.insert()).inserted_primary_key == (9,)
+
+
+@pytest.mark.parametrize("pre_ping", [False, True])
+def test_a_forked_child_replaces_inherited_connections(tmp_path, pre_ping):
+    Authority.create(tmp_path, cluster="shop")
+    with crescando.open() as served:
+        served.sql("CREATE TABLE t AS SELECT 5 AS n")
+        engine = sa.create_engine(f"{served.serve(tls=tmp_path)}?tls={tmp_path}", pool_pre_ping=pre_ping)
+
+        def request():
+            with engine.connect() as connection:
+                assert connection.scalar(sa.text("SELECT n FROM t")) == 5
+
+        def in_child():
+            with pytest.raises(sa.exc.InterfaceError, match="forked process") as caught:
+                held.exec_driver_sql("SELECT 1")
+            assert caught.value.connection_invalidated
+            held.close()
+            request()
+            engine.dispose()
+
+        with engine.begin() as held:
+            held.exec_driver_sql("INSERT INTO t VALUES (6)")
+            request()
+            for target in (request, in_child):
+                child = multiprocessing.get_context("fork").Process(target=target)
+                child.start()
+                child.join(60)
+                child.kill()
+                assert child.exitcode == 0
+        engine.dispose()
+        assert served.table("t").count() == 2
 
 
 def test_concurrent_inserts_get_distinct_keys_without_conflicts(engine, store, t):
