@@ -14,6 +14,7 @@ import hashlib
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, cached_property
+from operator import methodcaller
 from typing import Any, Literal, NamedTuple, Self, TypeVar
 
 import msgspec
@@ -101,6 +102,9 @@ class BaseConfig(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         the load is spread over those returned.
         """
         return access.nodes
+
+    def check_ddl(self, action: Literal["alter", "drop"], table: str) -> None:
+        """Raise `Refusal` to prevent a table from being altered or dropped. The default allows both."""
 
     def apply(self, command: Command) -> Self:
         """Return the state after an administrator's command, or raise `Refusal`."""
@@ -404,6 +408,8 @@ class TableConfig:
                 return self._with(catalog=self.catalog.after(body))._with_newest_placed(is_strict)
             case DropTable() | AddColumn() | DropColumn() | RenameColumn():
                 catalog = self.catalog.after(body)
+                if is_strict:
+                    self._check_ddl(catalog)
                 tables = {each.id: self._tables[each.id] for each in catalog.tables}
                 loads = self.loads.without_tables(catalog.tables)
                 # A pending process may have lost its last table.
@@ -482,6 +488,14 @@ class TableConfig:
         return self._with(rules=saved)._settled(members)._routed(self.tables, is_strict)
 
     # Calls of the plug-in.
+
+    def _check_ddl(self, after: Catalog) -> None:
+        for schema in self.tables:
+            changed = after.by_id(schema.id)
+            # Dropping is the only remedy for a faulty table.
+            if changed != schema and not self._tables[schema.id].fault:
+                action = "drop" if changed is None else "alter"
+                self._call("check_ddl", methodcaller("check_ddl", action, schema.name))
 
     def _routed(self, schemas: Iterable[TableSchema], is_strict: bool = False) -> Self:
         """Recompute the destinations of tables; `is_strict` raises a defect instead of recording it."""

@@ -63,6 +63,10 @@ class Digits(BaseConfig, frozen=True):
                 return [min(access.nodes, key=lambda node: hash(node + access.table))]
         return [node for node in access.nodes if node[1] in access.table] or access.nodes
 
+    def check_ddl(self, action, table):
+        if self.mode == f"no {action}" and table in self.tables:
+            raise Refusal(f"cannot {action} {table}")
+
     def apply(self, command):
         return replace(self, mode=7 if command.name == "mistyped" else command.name, tables=command.arguments)
 
@@ -266,3 +270,18 @@ def test_restarted_node_is_reported_and_serves_nothing():
         with build_opener(ProxyHandler({})).open(f"{url}/metrics", timeout=60) as response:
             lines = response.read().decode().splitlines()
         assert [x.split()[-1] for x in lines if "under_replicated_ranges" in x and x[0] != "#"] == ["1.0"]
+
+
+def test_a_config_can_refuse_schema_changes(store):
+    kept = create(store, "kept", 2)
+    store.sql("ALTER TABLE kept ADD COLUMN n INT")
+    store.cluster.command("no alter", "kept")
+    for change in ("ADD COLUMN m INT", "DROP COLUMN n", "RENAME COLUMN n TO m"):
+        with pytest.raises(PluginError, match="cannot alter kept"):
+            store.sql(f"ALTER TABLE kept {change}")
+    store.cluster.command("no drop", "kept")
+    for statement in ("DROP TABLE kept", "DROP TABLE IF EXISTS kept"):
+        with pytest.raises(PluginError, match="cannot drop kept"):
+            store.sql(statement)
+    store.drop_table(create(store, "other").name)
+    assert (list(kept.select().names), counts(kept)) == (["id", "n"], {2})

@@ -41,6 +41,8 @@ def test_tutorial_files_serve_a_cluster(tmp_path, monkeypatch, request, capsys):
             assert kiosk.table("old_orders").count(isolation="basic") == 2
         with pytest.raises(PluginError, match="'tiers': table 'old_orders' is read-only"):
             table.delete("id = 1").result()
+        with pytest.raises(PluginError, match="cannot drop table 'old_orders'"):
+            store.drop_table("old_orders")
 
         def status():
             main(["status"])
