@@ -9,6 +9,7 @@ from __future__ import annotations
 import logging
 import os
 import time
+import warnings
 from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 from dataclasses import replace
@@ -20,7 +21,7 @@ from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ClusterStatus, ProcessStatus
 from crescando.client.data.answer import Answer
-from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.store import Store
 from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
@@ -406,6 +407,24 @@ def describe(spec: ClusterSpec, path: Path | None = None) -> str:
     return f"{parts}, replication {spec.replication}; {kept}"
 
 
+def _check_labelled_nodes(spec: ClusterSpec) -> None:
+    """Report labels of nodes that do not exist, unless they are evidently meant for later standbys."""
+    initial = [f"s{n}" for n in range(1, spec.storages + 1)]
+    others = [node for node in spec.labels if node not in initial]
+    if others and (unlabelled := [node for node in initial if node not in spec.labels]):
+        raise SpecError(
+            f"labels names the unknown node {others[0]!r} but omits {unlabelled[0]!r}; the storage nodes are "
+            f"{', '.join(initial)}. Correct the name, or list all of them in addition to a later standby"
+        )
+    following = {f"s{spec.storages + n}" for n in range(1, len(others) + 1)}
+    if unexpected := [node for node in others if node not in following]:
+        warnings.warn(
+            f"labels names the unknown node {unexpected[0]!r}; its labels have no effect until "
+            f"start_storage({unexpected[0]!r}) starts it",
+            stacklevel=3,
+        )
+
+
 def open(  # The verb that users know.
     path: str | os.PathLike[str] | None = None,
     *,
@@ -441,7 +460,8 @@ def open(  # The verb that users know.
     transport, consensus, routing, engine, placement : str or callable, optional
         A plug-in's name, a factory or the result of `crescando.plugin`; see `ClusterSpec`.
     labels : mapping, optional
-        Labels of storage nodes, such as ``{"s1": {"region": "eu"}}``.
+        Labels of storage nodes, such as ``{"s1": {"region": "eu"}}``. Nodes that are started later can
+        be named only in addition to all initial ones.
     spec : ClusterSpec, optional
         The complete settings. Cannot be combined with the counts; plug-ins and labels override it.
     seed : int, optional
@@ -464,6 +484,10 @@ def open(  # The verb that users know.
         (*COMPONENTS, "labels"), (transport, consensus, routing, engine, placement, labels), strict=True
     )
     given: dict[str, Any] = {name: value for name, value in chosen if value is not None}
+    # Checked before anything starts, because a later error would leave the cluster running.
+    checked_timeout(timeout_s, TIMEOUT_S_DEFAULT)
+    if spec is not None and not isinstance(spec, ClusterSpec):
+        raise SpecError(f"spec must be a ClusterSpec, not {type(spec).__name__}")
     if spec is None:
         spec = ClusterSpec(
             routers=routers, storages=storages, supers=supers, replication=replication, **given
@@ -472,6 +496,7 @@ def open(  # The verb that users know.
         raise SpecError("specify either a spec or process counts, not both")
     elif given:
         spec = replace(spec, **given)
+    _check_labelled_nodes(spec)
     if path == ":memory:":
         path = None
     if path is not None and (not isinstance(path, str | os.PathLike) or path == "" or "://" in str(path)):
