@@ -23,6 +23,7 @@ from crescando.cluster.remote import RemoteCluster, connect
 from crescando.demo.flights import load_flights
 from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
+from crescando.runtime.children import python_command
 
 TIMEOUT_S = 180.0
 
@@ -70,7 +71,7 @@ def launched(folder: Path | str, settings: str, **options: Any) -> Iterator[Stor
     # The nodes must find the same plug-ins as this process.
     environment = os.environ | {"PYTHONPATH": os.pathsep.join(map(os.path.abspath, sys.path))}
     with output.open("w") as log:
-        command = [sys.executable, "-m", "crescando", "up"]
+        command = python_command("crescando", "up")
         launcher = subprocess.Popen(command, cwd=folder, env=environment, stdout=log, stderr=log)
     try:
         deadline_s = time.monotonic() + TIMEOUT_S

@@ -18,6 +18,7 @@ from typing import Any
 import msgspec
 
 from crescando.routing.batch import Message
+from crescando.runtime.children import python_command
 from crescando.testing.conformance.decisions import decide
 from crescando.testing.conformance.rules import ConformanceError
 
@@ -75,7 +76,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
         "PYTHONPATH": os.pathsep.join(filter(None, sys.path)),
     }
     done = subprocess.run(
-        [sys.executable, "-m", __name__],
+        python_command(__name__),
         input=_ENCODER.encode(order),
         capture_output=True,
         timeout=LIMIT_S,

@@ -120,7 +120,7 @@ def _in_second_process(schema: TableSchema, column: Column, where: str) -> U64:
         path = Path(folder, "exchange")
         try:
             path.write_bytes(msgspec.msgpack.encode((schema, encode_parameters(_ROWS, (column,)))))
-            command = [sys.executable, "-c", f"from {__name__} import _answer; _answer()", str(path)]
+            command = [sys.executable, "-P", "-c", f"from {__name__} import _answer; _answer()", str(path)]
             subprocess.run(command, env=environment, capture_output=True, timeout=_TIMEOUT_S, check=True)
         except subprocess.SubprocessError as error:
             output = (getattr(error, "stderr", None) or b"").decode(errors="replace").strip()
