@@ -34,11 +34,14 @@ VARIABLE = "CRESCANDO_KERNELS"
 
 _COMPILE_LIMIT_S = 3600.0
 """The compiler has a low priority, so a busy machine can delay it for a long time."""
+_LOAD_LIMIT_S = 10.0
 _POLL_S = 0.5
 
 _log = logging.getLogger(__name__)
 _lock = threading.Lock()
 _thread: threading.Thread | None = None
+_not_loading = threading.Event()
+_not_loading.set()
 
 
 def warm_kernels(*, compiles: bool = True) -> threading.Thread | None:
@@ -141,9 +144,12 @@ def _warm(compiles: bool) -> None:
                 _run_compiler(place)
             else:
                 time.sleep(_POLL_S)
+        _not_loading.clear()
         load(place)
     except Exception as error:  # noqa: BLE001  # The store works without the compiled kernels.
         _log.warning("using the NumPy kernels because the compiled kernels are unavailable: %s", error)
+    finally:
+        _not_loading.set()
 
 
 def _is_being_compiled(place: Path) -> bool:
@@ -169,9 +175,11 @@ def _reset_after_fork() -> None:
     """Let a forked child start a thread of its own, since the parent's does not exist there."""
     global _lock, _thread
     _lock = threading.Lock()
+    _not_loading.set()
     if kernels.active().name == "numpy":
         _thread = None
 
 
 if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_reset_after_fork)
+    # A fork during loading would leave the child with half-imported modules and numba's lock held.
+    os.register_at_fork(before=lambda: _not_loading.wait(_LOAD_LIMIT_S), after_in_child=_reset_after_fork)

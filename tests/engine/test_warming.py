@@ -14,6 +14,7 @@ import pytest
 
 from crescando import warming
 from crescando.warming import cache
+from tests.engine.compiled import compiled_module
 
 _PROGRAM = """
 import logging, sys
@@ -177,3 +178,23 @@ def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=True)
 
     assert "Compile the scan kernels" in done.stdout
+
+
+def test_a_child_forked_while_the_kernels_load_gets_them():
+    compiled_module()
+    program = """
+import os, sys, time
+from crescando import warming
+from crescando.engine import kernels
+warming.warm_kernels()
+while "numba" not in sys.modules:
+    time.sleep(0.01)
+if os.fork() == 0:
+    warming.warm_kernels().join(60)
+    print(kernels.active().name, flush=True)
+    os._exit(0)
+os.wait()
+"""
+    environment = os.environ | {"CRESCANDO_KERNELS": ""}
+    command = [sys.executable, "-c", program]
+    assert subprocess.check_output(command, env=environment, timeout=120) == b"numba\n"
