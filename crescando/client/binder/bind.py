@@ -371,7 +371,10 @@ class Binder:
             bound = self._decimal_operands(op, bound)
         if op == "nullif" and isinstance(bound[1], _Loose) and not isinstance(bound[0], _Loose):
             bound[1] = bound[1].converted(partial(compared, bound[0].type))
-        terms = self._arguments(op, bound)
+        terms = self._arguments(op, list(map(self._as_string, bound)) if op == "concat" else bound)
+        if op == "nullif" and terms != _alike(*terms):
+            null = self._typed(Literal(None), terms[0].type)
+            return _apply("case", _apply("=", *_alike(*terms)), null, terms[0])
         if op == "date_diff":
             terms = tuple(_cast(term, DataType.DATE) if term.type.is_timestamp else term for term in terms)
         if op == "-" and all(term.type.is_timestamp for term in terms):
@@ -380,6 +383,19 @@ class Binder:
                 "use micros_between() or date_diff() for a number"
             )
         return _apply(op, *terms)
+
+    def _as_string(self, bound: Term | _Loose) -> Term | _Loose:
+        """Convert an operand of ``||`` that is neither a string nor bytes."""
+        if isinstance(bound, _Loose):
+            if not _has_type(bound) or isinstance(bound.value, (str, bytes)):
+                return bound
+            if isinstance(bound.value, float):
+                bound = bound.converted(partial(cast_operand, DataType.STRING))
+            bound = self._place(bound, None)
+        if bound.type is DataType.BOOL:
+            true, false, null = (self._typed(Literal(x), DataType.STRING) for x in ("true", "false", None))
+            return _apply("case", bound, true, _apply("not", bound), false, null)
+        return bound if bound.type.is_textual else _cast(bound, DataType.STRING)
 
     def _decimal_operands(self, op: str, bound: list[Term | _Loose]) -> list[Term | _Loose]:
         """In a decimal context, read float operands as decimals."""
@@ -538,8 +554,10 @@ class Binder:
             known = [] if _has_type(left) else self._known([right])
             left = self._place(left, known[0] if known else None)
         if isinstance(right, _Loose):
-            if left.type is DataType.BOOL or (
-                left.type.is_exact and isinstance(right.value, (float, Decimal))
+            if (
+                left.type is DataType.BOOL
+                or (left.type.is_exact and isinstance(right.value, float))
+                or (left.type.is_number and isinstance(right.value, Decimal))
             ):
                 right = right.converted(partial(compared, left.type))
             value = right.value
@@ -560,7 +578,7 @@ class Binder:
                 left = _cast(left, right.type)
             else:
                 right = _cast(right, left.type)
-        return _apply(op, left, right)
+        return _apply(op, *_alike(left, right))
 
     def _beyond(self, op: str, term: Term, value: int | Decimal) -> Term:
         """Compare with a constant that has no type."""
@@ -597,6 +615,16 @@ def _apply(op: str, *args: Term) -> Term:
 
 def _cast(term: Term, target: DataType) -> Term:
     return Apply("cast", (term,), result_type("cast", (term.type,), target))
+
+
+def _alike(*terms: Term) -> tuple[Term, ...]:
+    """Round decimals that are compared with a float to float64, so that 3.30 equals the mean of 3.30.
+
+    The engine compares by exact value, and must continue to, because it replays logged statements.
+    """
+    if not any(term.type.is_float for term in terms):
+        return terms
+    return tuple(_cast(term, DataType.FLOAT64) if term.type.is_decimal else term for term in terms)
 
 
 def _date_of(moment: Constant) -> dt.date:

@@ -50,6 +50,8 @@ def compared(kind: DataType, value: Constant) -> Constant:
         return bool(value) if kind is DataType.BOOL and value in (0, 1) else value
     if isinstance(value, float) and kind.is_decimal and math.isfinite(value):
         return as_written(value)
+    if isinstance(value, Decimal) and kind.is_float and math.isfinite(float(value)):
+        return float(value)
     if isinstance(value, Numeral) and kind.is_integer and value.is_integer():
         value = value.exact  # The float may have lost the last digits.
     if isinstance(value, Decimal) and kind.is_integer and value == value.to_integral_value():

@@ -251,7 +251,7 @@ def _check_nesting(tokens: Sequence[Token], text: str) -> None:
 
 
 def check_chains(tokens: Sequence[Token], text: str) -> None:
-    """Refuse ``a < b < c`` and ``a = b IS NULL``: SQL dialects read them differently.
+    """Refuse ``a < b < c``, which SQL dialects read differently.
 
     Raises
     ------
@@ -269,11 +269,11 @@ def check_chains(tokens: Sequence[Token], text: str) -> None:
             betweens.pop()
         elif token.is_word("and") and betweens[-1]:
             betweens[-1] -= 1
-        elif token.is_word("and", "or", "when", "then", "else") or token.text == ",":
+        elif token.is_word("and", "or", "when", "then", "else", "is") or token.text == ",":
             compared[-1] = False
         elif (
             token.text in COMPARISONS
-            or token.is_word("is", "in", "like", "between")
+            or token.is_word("in", "like", "between")
             or (token.kind, token.text) == ("keyword", "ilike")
         ):
             if compared[-1]:

@@ -9,7 +9,7 @@ behind (`crescando.client.expressions.translate`). Text that is refused says whe
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from functools import lru_cache
+from functools import cache, lru_cache
 from typing import Any
 
 from crescando.client.expressions.expression import (
@@ -24,9 +24,25 @@ from crescando.client.expressions.expression import (
 )
 from crescando.client.expressions.lexer import Source, Token, check_chains, tokenize, write_out
 from crescando.client.expressions.parameters import bindings, placeholders
+from crescando.client.expressions.precedence import grouped
 from crescando.client.expressions.syntax import rewritten
 from crescando.client.expressions.translate import Translator
+from crescando.client.futures.promise import lock_of_process
 from crescando.errors import PredicateError
+
+_import_lock = lock_of_process()
+
+
+@cache
+def load_sqlglot() -> None:
+    """Import sqlglot and what its first parse imports; call this before importing any part of it.
+
+    Its modules import each other, so concurrent first imports can leave them partly initialised for good.
+    """
+    with _import_lock:
+        import sqlglot
+
+        sqlglot.parse_one("1")
 
 
 @lru_cache(maxsize=4096)
@@ -154,7 +170,7 @@ def _name(token: Token) -> str:
 
 
 def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
-    tokens = rewritten(tokens)
+    tokens = grouped(rewritten(tokens), is_statement=False)
     check_chains(tokens, text)
     source = write_out(tokens, text, first_positional)
     try:
@@ -164,6 +180,7 @@ def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
 
 
 def _tree(source: Source) -> Any:
+    load_sqlglot()
     import sqlglot
     from sqlglot import expressions
     from sqlglot.errors import ParseError, SqlglotError

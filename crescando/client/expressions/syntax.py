@@ -35,14 +35,15 @@ def rewritten(tokens: Sequence[Token]) -> list[Token]:
         elif word in _SEPARATORS and result[at + 1].text == "(":
             expected = list(_SEPARATORS[word])
             for place in _top_level(result, at + 1):
-                if result[place].is_word(*expected[:1]) and _ends_operand(result[place - 1]):
+                if result[place].is_word(*expected[:1]) and ends_operand(result[place - 1]):
                     result[place] = Token("operator", ",", result[place].start)
                     del expected[0]
         at += 1
     return result
 
 
-def _ends_operand(token: Token) -> bool:
+def ends_operand(token: Token) -> bool:
+    """Check whether a token can be the last one of an operand."""
     if token.kind in ("operator", "keyword"):
         return token.text == ")"
     return not token.is_word(*_OPERATOR_WORDS)
@@ -54,7 +55,7 @@ def _is_keyword(tokens: Sequence[Token], at: int) -> bool:
     before = at - 2 if at and tokens[at - 1].is_word("not") else at - 1
     if before < 0:
         return False
-    return tokens[before].is_word("is") if tokens[at].is_word("distinct") else _ends_operand(tokens[before])
+    return tokens[before].is_word("is") if tokens[at].is_word("distinct") else ends_operand(tokens[before])
 
 
 def _top_level(tokens: Sequence[Token], opening: int) -> list[int]:
@@ -75,7 +76,7 @@ def _interval(tokens: list[Token], at: int) -> None:
     last = at + 2 if tokens[at + 1].text in ("-", "+") and at + 2 < len(tokens) else at + 1
     if tokens[last].text == "(":
         last = _top_level(tokens, last)[-1]
-    if not _ends_operand(tokens[last]) or tokens[last].is_word(*_INFIX):
+    if not ends_operand(tokens[last]) or tokens[last].is_word(*_INFIX):
         return
     arguments = tokens[at + 1 : last + 1]
     if last + 1 < len(tokens) and unit_of(tokens[last + 1].text):

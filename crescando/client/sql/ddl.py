@@ -219,7 +219,7 @@ def _fill(run: Run, table: str, answer: Answer) -> None:
     try:
         parsed = parse(f'INSERT INTO "{table}" SELECT NULL')
         insert = Insert(Context(run.desk.home, parsed, run.desk.backend.catalog()), parsed.tree)
-        insert.write(run, Values({insert.subqueries[0].key: answer}))
+        insert.write(run, Values(dict.fromkeys(insert.subqueries.plans, answer)))
     except BaseException as error:
         with suppress(CrescandoError):
             Run(run.desk, run.desk.timeout_s).wait(run.desk.backend.drop_table(table))

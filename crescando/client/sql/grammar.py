@@ -55,6 +55,7 @@ class _Level:
     awaited: list[str] = field(default_factory=list)
     items: list[str] | None = None
     item_start: int = 0
+    is_using: bool = False
 
 
 def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
@@ -70,6 +71,8 @@ def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
             raise syntax_error(text, token)
         if before == word == "value":
             raise syntax_error(text, token, "an operator or comma is missing")
+        if level.is_using and word == ".":
+            raise syntax_error(text, token, "USING takes column names without a table name")
         is_clause = word in _RANKS and before not in ("distinct", "within")
         is_closer = word in (")", "end", "")
         is_break = is_clause or is_closer or word in _SET_OPERATORS or word in (",", "offset", "fetch")
@@ -100,7 +103,7 @@ def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
         elif word in ("between", "when"):
             level.awaited.append("and" if word == "between" else "then")
         elif word in ("(", "case"):
-            levels.append(_Level(")" if word == "(" else "end"))
+            levels.append(_Level(")" if word == "(" else "end", is_using=before == "using"))
         elif is_closer and levels.pop().closer != word:
             raise syntax_error(text, token, level.closer and f"expected {level.closer.upper()}")
         n_prefixes = n_prefixes + 1 if word in ("not", "+", "-") else 0

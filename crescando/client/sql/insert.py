@@ -149,7 +149,7 @@ class Insert(Write):
         if not source:
             self._rows = [[None] * len(self._given)]
         elif source.key != "values":
-            self._query = scope.subquery(source, "rows")
+            self._query = scope.subquery(source)
         else:
             only(scope.parsed, source, "expressions")
             for item in source.expressions:
@@ -228,7 +228,10 @@ class Insert(Write):
 
     def run(self, run: Run, params: Any) -> Any:
         """Run the query, if any, and write the rows."""
-        return super().run(run, params) if self.is_immediate else self.write(run, self.resolved(run, params))
+        if self.is_immediate:
+            return super().run(run, params)
+        values = self.resolved(run, params)
+        return self.specialized(values).write(run, values)
 
     def write(self, run: Run, values: Values) -> Any:
         """Write the rows, given the results of the subqueries."""

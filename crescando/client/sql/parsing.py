@@ -18,6 +18,8 @@ from typing import Any
 
 from crescando.client.expressions.expression import Placeholder
 from crescando.client.expressions.lexer import Token
+from crescando.client.expressions.parser import load_sqlglot
+from crescando.client.expressions.precedence import grouped
 from crescando.client.expressions.syntax import rewritten
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.grammar import RESERVED, check, unexpected
@@ -147,9 +149,10 @@ class _TreeBuilder:
         self._text, self._values, self._keys = scanner.text, scanner.values, scanner.keys
         self._lists = check(self._text, tokens)
         self._written = {token.start: token for token in tokens}
-        self._cursor = Cursor(self._text, rewritten(tokens))
+        self._cursor = Cursor(self._text, grouped(rewritten(tokens), is_statement=True))
 
     def tree(self) -> Node:
+        load_sqlglot()
         from sqlglot.errors import ParseError
         from sqlglot.parser import Parser
 

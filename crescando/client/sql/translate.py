@@ -27,7 +27,7 @@ AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
 
-_COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
+COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
 
 _CLAUSE_NAMES = {
     "alternative": "OR with a conflict action",
@@ -86,6 +86,15 @@ def find_table(name: ColumnName, catalog: Catalog) -> TableSchema:
     return schema
 
 
+def is_constant_query(node: Node) -> bool:
+    """Check for ``(SELECT literal)``, whose type adapts like that of the literal."""
+    if node.key != "subquery" or node.this.key != "select":
+        return False
+    clauses = [name for each in (node, node.this) for name, value in each.args.items() if value]
+    items = [each.unalias().key for each in node.this.expressions]
+    return clauses == ["this", "expressions"] and items in (["literal"], ["null"])
+
+
 class StatementTranslator(Translator):
     """Translates the scalar expressions of a statement. Subclasses resolve columns."""
 
@@ -103,6 +112,8 @@ class StatementTranslator(Translator):
                 return Literal(node.meta.get("value", node.this))
             case "literal":
                 return self._located(node, lambda: Literal(number(node.this)))
+            case "subquery" if is_constant_query(node):
+                return self.expression(node.this.expressions[0].unalias())
             case "placeholder":
                 return Placeholder(self.parsed.keys[int(node.this)])
             case "cast":
@@ -113,9 +124,9 @@ class StatementTranslator(Translator):
             case "in" if node.this.key == "tuple" and node.expressions:
                 self._only(node, "this", "expressions")
                 return connect("or", *(self._row_comparison("=", node.this, row) for row in node.expressions))
-            case key if key in _COMPARISONS and node.this.key == "tuple":
+            case key if key in COMPARISONS and node.this.key == "tuple":
                 self._only(node, "this", "expression")
-                return self._row_comparison(_COMPARISONS[key], node.this, node.expression)
+                return self._row_comparison(COMPARISONS[key], node.this, node.expression)
         return super().expression(node)
 
     def _row_comparison(self, op: str, left: Node, right: Node) -> Expr:

@@ -1,6 +1,6 @@
 """Plans UPDATE and DELETE, and what they share with INSERT: subqueries, SET lists and RETURNING.
 
-A subquery runs before its write, which receives the result as a parameter.
+A subquery runs before its write, which is then translated again with the result as typed constants.
 """
 
 from __future__ import annotations
@@ -8,13 +8,14 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from decimal import Decimal
 from functools import partial
-from typing import Any
+from typing import Any, Self
 
 import msgspec
 
+from crescando.client.binder.bind import Binder
 from crescando.client.binder.template import Params, ReturnedColumn, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import null_column
@@ -28,19 +29,20 @@ from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
     Literal,
-    Membership,
     Placeholder,
+    connect,
     resolve,
 )
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import Steps
 from crescando.client.sql.plans import Binding, Context, Operation, Plan, Values, access_paths, indented
+from crescando.client.sql.quantified import Tested, quantified
 from crescando.client.sql.running import Run
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.translate import Scope, name_of, only
+from crescando.client.sql.translate import COMPARISONS, Scope, is_constant_query, name_of, only
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Kind
-from crescando.errors import OperationError, ReadFailedError, SqlError, StatementError, TypeMismatchError
+from crescando.errors import OperationError, ReadFailedError, StatementError, TypeMismatchError
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.schema import DataType
 
@@ -62,50 +64,94 @@ def coerced(value: Any, kind: DataType) -> Any:
     return value
 
 
-@dataclass(frozen=True, slots=True)
-class _Subquery:
-    key: str
-    plan: Plan
-    use: str
-    """``rows``, ``exists``, ``in`` or ``scalar``."""
-    error: Callable[[str], SqlError]
+_PREDICATES = (*COMPARISONS, "where", "in", "between", "nullsafeeq", "nullsafeneq")
 
-    def value(self, run: Run, params: Params) -> Any:
-        answer: Answer = self.plan.run(run, params)
-        if self.use in ("rows", "exists"):
-            return answer if self.use == "rows" else len(answer) > 0
-        if len(answer.names) != 1:
-            raise self.error(f"the subquery must return one column, not {len(answer.names)}")
-        values = answer.column(answer.names[0])
-        if self.use == "in":
-            return tuple(dict.fromkeys(values))
-        if len(values) > 1:
-            raise ReadFailedError(
-                f"a subquery used as a value returned {len(values)} rows; use IN or LIMIT 1"
-            )
-        return values[0] if values else None
+
+@dataclass(slots=True)
+class Subqueries:
+    """The subqueries of a write."""
+
+    results: Values | None
+    """The statement's parameters and the `Answer` of each subquery, once they have run."""
+    plans: dict[str, Plan] = field(default_factory=dict)
+    count: int = 0
+    has_values: bool = False
+    """Whether an expression contains one."""
 
 
 class WriteScope(Scope):
-    """Translates the expressions of a write, adding its subqueries to `subqueries`."""
+    """Translates the expressions of a write, with the results of its subqueries if they are known."""
 
-    def __init__(self, context: Context, table: Node | None, subqueries: list[_Subquery]) -> None:
+    def __init__(self, context: Context, table: Node | None, subqueries: Subqueries) -> None:
         super().__init__(context.parsed, context.catalog, table)
         self._context = context
         self._subqueries = subqueries
 
     def expression(self, node: Node) -> Expr:
-        """Return a node as an expression in which parameters stand for subqueries."""
-        if node.key == "in" and node.args.get("query"):
-            self._only(node, "this", "query")
-            return Membership(self.expression(node.this), self.subquery(node.args["query"], "in"))
+        """Return a node as an expression in which constants stand for subqueries."""
+        if node.key == "in" and (node.args.get("query") or [x.key for x in node.expressions] == ["values"]):
+            self._only(node, "this", "query", "expressions")
+            return self._quantified(node.this, "=", False, node.args.get("query") or node.expressions[0])
+        if node.key in COMPARISONS and node.expression.key in ("any", "all"):
+            query = node.expression
+            return self._quantified(node.this, COMPARISONS[node.key], query.key == "all", query.this)
         if node.key == "exists":
             self._only(node, "this")
-            return self.subquery(node.this, "exists")
-        return self.subquery(node, "scalar") if node.key == "subquery" else super().expression(node)
+            key, answer = self._result(node.this, None)
+            return key if answer is None else Literal(len(answer) > 0)
+        if node.key == "subquery" and not is_constant_query(node):
+            return self._scalar(node)
+        return super().expression(node)
 
-    def subquery(self, node: Node, use: str) -> Placeholder:
+    def _result(self, node: Node, width: int | None) -> tuple[Placeholder, Answer | None]:
+        """Return a subquery's stand-in and its result. A `width` of None means EXISTS."""
+        key, results = self.subquery(node, is_exists=width is None), self._subqueries.results
+        self._subqueries.has_values = True
+        answer = None if results is None else results[key.key]
+        if answer is not None and width not in (None, len(answer.names)):
+            wanted = "one column" if width == 1 else f"{width} columns"
+            raise self._refusal(node, f"the subquery must return {wanted}, not {len(answer.names)}")
+        return key, answer
+
+    def _scalar(self, node: Node) -> Expr:
+        key, answer = self._result(node, 1)
+        if answer is None:
+            return key
+        if len(answer) > 1:
+            raise ReadFailedError(
+                f"a subquery used as a value returned {len(answer)} rows; use IN or LIMIT 1"
+            )
+        value, kind = Literal(answer.rows()[0][0] if len(answer) else None), answer.types[0]
+        # A predicate must see the type that it has in a query, whereas a stored value adapts to its column.
+        # An exact number that is only compared needs no cast, which would prevent a lookup by key.
+        if kind.is_number and (kind.is_float or node.parent.key not in _PREDICATES):
+            ancestor = node.parent
+            while ancestor and (ancestor.key not in _PREDICATES or _is_assignment(ancestor)):
+                ancestor = ancestor.parent
+            if ancestor and value.value is not None:
+                return value.cast(kind)
+        return value
+
+    def _quantified(self, tested: Node, op: str, is_all: bool, query: Node) -> Expr:
+        terms = list(map(self.expression, tested.expressions if tested.key == "tuple" else [tested]))
+        if not terms or (len(terms) > 1 and op != ("<>" if is_all else "=")):
+            raise self._refusal(tested, "this comparison of a row with a subquery is not supported; use IN")
+        answer = self._result(query, len(terms))[1]
+        if answer is None:
+            return connect("and", *(term.is_null() for term in terms))  # Stands in for name resolution.
+        binder = Binder(self.schema, self._subqueries.results or {})
+        clause = tested.parent.parent
+        while clause.key in ("and", "or", "paren"):
+            clause = clause.parent
+        typed = [Tested(term, binder.projection(term).type) for term in terms]
+        return quantified(typed, op, is_all, answer, is_filter=clause.key == "where")
+
+    def subquery(self, node: Node, *, is_exists: bool = False) -> Placeholder:
         """Plan a query and return the parameter that will hold its result."""
+        key = f"\0subquery {self._subqueries.count}"
+        self._subqueries.count += 1
+        if self._subqueries.results is not None:
+            return Placeholder(key)
         while node.key == "subquery" and sum(map(bool, node.args.values())) == 1:
             node = node.this
         self._refuse_correlation(node)
@@ -114,11 +160,9 @@ class WriteScope(Scope):
             if node.args.get("with_"):
                 raise self._refusal(node, "WITH both before and inside a write is not supported; merge them")
             node.set("with_", common.copy())
-        if use == "exists" and node.key == "select" and not node.args.get("limit"):
+        if is_exists and node.key == "select" and not node.args.get("limit"):
             node = node.limit(1, copy=False)
-        key = f"\0subquery {len(self._subqueries)}"
-        plan = plan_query(self._context, node)
-        self._subqueries.append(_Subquery(key, plan, use, partial(self.parsed.error, node)))
+        self._subqueries.plans[key] = plan_query(self._context, node)
         return Placeholder(key)
 
     def _refuse_correlation(self, query: Node) -> None:
@@ -163,6 +207,10 @@ class WriteScope(Scope):
         return found
 
 
+def _is_assignment(node: Node) -> bool:
+    return node.key == "eq" and node.parent.key in ("update", "onconflict")
+
+
 class _Returning(Scope):
     """Translates RETURNING into expressions over `columns`, which the storage processes return."""
 
@@ -187,16 +235,17 @@ class Write(Operation):
     is_write = True
     skips_duplicates = False
 
-    def __init__(self, context: Context, node: Node) -> None:
+    def __init__(self, context: Context, node: Node, results: Values | None = None) -> None:
         super().__init__(context, node)
-        self.subqueries: list[_Subquery] = []
+        self.subqueries = Subqueries(results)
         self.returning: tuple[ReturnedColumn, ...] = ()
         self._computed: list[tuple[str, Expr]] = []
         self._stored: dict[str, tuple[int | str, DataType]] = {}
         table = node.this.this if node.this and node.this.key == "schema" else node.this
         self.prepare(context, node, table)
-        if self.subqueries:
+        if self.subqueries.count:
             self.is_immediate = False
+            self._planned = context, node
         elif node.args.get("with_"):
             raise context.parsed.error(
                 node.args["with_"], "WITH is not supported in a write without a subquery"
@@ -250,13 +299,24 @@ class Write(Operation):
     def resolved(self, run: Run, params: Params) -> Values:
         """Run the subqueries, and return their results with the parameters."""
         values = self.values(params)
-        values.update({each.key: each.value(run, params) for each in self.subqueries})
+        values.update({key: plan.run(run, params) for key, plan in self.subqueries.plans.items()})
         return values
+
+    def specialized(self, values: Values) -> Self:
+        """Return the plan whose expressions contain the results that `resolved` returned."""
+        return type(self)(*self._planned, values) if self.subqueries.has_values else self
+
+    def replanned(self, catalog: Catalog) -> Self:
+        """Return the plan for another catalog, with the same results of its subqueries."""
+        new, results = super().replanned(catalog), self.subqueries.results
+        return new if results is None else new.specialized(results)
 
     def run(self, run: Run, params: Any) -> Any:
         """Run the subqueries and then the write."""
-        is_resolved = not self.subqueries or isinstance(params, Values)
-        return super().run(run, params if is_resolved else self.resolved(run, params))
+        if not self.subqueries.count or isinstance(params, Values):
+            return super().run(run, params)
+        values = self.resolved(run, params)
+        return self.specialized(values).run(run, values)
 
     def submit(self, desk: Desk, params: Any) -> WriteHandle:
         """Send the write."""
@@ -297,7 +357,7 @@ class Write(Operation):
 
     def explain(self, run: Run, params: Params) -> list[str]:
         """Describe the subqueries."""
-        plans = (each.plan.explain(run, params) for each in self.subqueries)
+        plans = (each.explain(run, params) for each in self.subqueries.plans.values())
         return indented([line for plan in plans for line in ("Subquery, run first", *indented(plan))])
 
 

@@ -172,10 +172,8 @@ def test_random_predicates_select_what_sqlite_selects(seed: int) -> None:
 def test_what_dialects_read_differently_is_refused() -> None:
     _, table = _tables(random.Random(0))
     for text in (
-        "a = b IS NULL",
         "a < b < 1",
         "a = b IN (1)",
-        "a IS NULL = TRUE",
         "a BETWEEN 1 AND 2 = TRUE",
     ):
         with pytest.raises(PredicateError, match="parentheses"):

@@ -40,7 +40,7 @@ a, b, c = col("a"), col("b"), col("c")
         ("a IS NOT NULL", a.is_not_null()),
         ("a IS TRUE", a.is_true()),
         ("a IS NOT FALSE", ~a.is_false()),
-        ("a > 1 IS UNKNOWN", None),
+        ("a > 1 IS UNKNOWN", (a > 1).is_null()),
         ("(a > 1) IS UNKNOWN", (a > 1).is_null()),
         ("a + b * 2 - -1 > 0", (a + b * 2) - -1 > 0),
         ("a / b = 1", f.div(a, b) == 1),
@@ -79,9 +79,6 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         assert repr(parse_where(text)) == "col('a').isin([param(0), param(1)])"
     elif text.startswith('"order"'):
         assert repr(parse_where(text)).count("&") == 2
-    elif meant is None:
-        with pytest.raises(PredicateError, match="parentheses"):
-            parse_where(text)
     else:
         assert repr(parse_where(text)) == repr(meant)
 
@@ -103,7 +100,6 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("~(a = 1)", 0, "NOT"),
         ("1 < a < 3", 6, "chained"),
         ("a = b = c", 6, "chained"),
-        ("a = b IS NULL", 6, "chained"),
         ("a = 1; DROP TABLE t", 5, "semicolon"),
         ("a = 1 -- b", 6, "comment"),
         ("a = 1 /* b */", 6, "comment"),

@@ -12,12 +12,12 @@ from itertools import count
 from typing import Any, NamedTuple
 
 from crescando.client.execution.dispatcher import Catalog
-from crescando.client.expressions.parameters import UNBOUND, Value
+from crescando.client.expressions.parameters import Value
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.extracts import Extract
 from crescando.client.sql.analytic.pushdown import Pushdown, Scan
-from crescando.client.sql.analytic.scalars import Context, Scalars, shared_type
+from crescando.client.sql.analytic.scalars import Context, Scalars, shared_field, shared_type
 from crescando.client.sql.analytic.scope import Field, Query, Scope, Source, find_field
 from crescando.client.sql.analytic.terms import Callback, bounded
 from crescando.client.sql.parsing import Parsed
@@ -135,13 +135,14 @@ class Compiler:
         if body.key != "union":
             raise self._parsed.error(cte, "a recursive query must have the form: start UNION [ALL] step")
         self._only(body, "this", "expression", "distinct")
-        start = known = self._query(body.this, scope)
+        start = self._query(body.this, scope)
+        known = Query(relation, self._shared(body, [start.fields]))
         while True:
             itself = Query(relation, self._renamed(known.fields, cte.args["alias"]))
             step = self._query(body.expression, Scope(self._parsed, scope, ctes={cte.alias: itself}))
             fields = self._shared(body, [known.fields, step.fields])
             kinds = [each.type for each in fields]
-            if kinds == [each.type for each in known.fields]:
+            if fields == known.fields:
                 sides = (self._context.projected(each, kinds) for each in (start, step))
                 return Query(_set_operator(body).join(sides), fields)
             known = Query(relation, fields)
@@ -159,8 +160,11 @@ class Compiler:
     def _values(self, node: Node, scope: Scope) -> Query:
         scalars = Scalars(self._context, scope.over(Source()))
         rows = [list(map(scalars.value, row.expressions)) for row in node.expressions]
-        kinds = [each.type for each in self._shared(node, rows)]
-        fields = [Field(f"column{n}", self._column(f"column{n}"), kind) for n, kind in enumerate(kinds, 1)]
+        fields = [
+            each._replace(name=f"column{n}", sql=self._column(f"column{n}"))
+            for n, each in enumerate(self._shared(node, rows), 1)
+        ]
+        kinds = [each.type for each in fields]
         listed = ", ".join(f"({', '.join(map(self._context.coerced, row, kinds))})" for row in rows)
         alias = f"{next(self._relations)}({', '.join(each.sql for each in fields)})"
         return Query(f"SELECT * FROM (VALUES {listed}) AS {alias}", fields)
@@ -170,7 +174,7 @@ class Compiler:
         what = node.key.upper()
         if len(set(map(len, rows))) != 1 or not rows[0]:
             raise self._parsed.error(node, f"each part of {what} must have the same number of columns")
-        return [Field(each[0].name, each[0].sql, shared_type(each, what)) for each in zip(*rows, strict=True)]
+        return [shared_field(each, what) for each in zip(*rows, strict=True)]
 
     # The clauses of SELECT.
     def _select(self, node: Node, outer: Scope) -> Query:
@@ -345,7 +349,7 @@ class Compiler:
     def _aliased(self, sql: str, fields: Sequence[Field], alias: Node, name: str = "") -> Source:
         relation = next(self._relations)
         renamed = self._renamed(fields, alias)
-        visible = tuple(each._replace(sql=f"{relation}.{each.sql}", constant=UNBOUND) for each in renamed)
+        visible = tuple(each.seen_as(f"{relation}.{each.sql}") for each in renamed)
         return Source(f"{sql} AS {relation}", visible, ((alias.name if alias else name, visible),))
 
     def _renamed(self, fields: Sequence[Field], alias: Node) -> list[Field]:
@@ -406,7 +410,10 @@ class Compiler:
         if node.method:
             names = [exp.Identifier(this=each.name) for each in left.fields]
             names = [name for name in names if find_field(self._parsed, name, right.fields)]
-        return [(column(name, left), column(name, right)) for name in names]
+        pairs = [(column(name, left), column(name, right)) for name in names]
+        if len(set(pairs)) < len(pairs):
+            raise self._parsed.error(node, "USING names a column twice")
+        return pairs
 
 
 def _set_operator(node: Node) -> str:

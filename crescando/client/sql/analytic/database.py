@@ -16,6 +16,7 @@ import numpy as np
 
 from crescando.client.data.arrow import arrow_table, column_from_arrow
 from crescando.client.futures.promise import lock_of_process
+from crescando.client.sql.analytic.aggregates import QUOTIENT, quotient
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Program
 from crescando.client.sql.analytic.extracts import Pages
@@ -86,6 +87,9 @@ class Database:
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
         self.root: Any = duckdb.connect(config=_CONFIG)
+        self.root.create_function(
+            QUOTIENT, quotient, ["VARCHAR", "VARCHAR", "BIGINT"], "DOUBLE", type="arrow"
+        )
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:

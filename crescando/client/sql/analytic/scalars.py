@@ -6,26 +6,28 @@ functions, types and errors are the same as in a single-table statement.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
+from itertools import compress
 from typing import Any, cast
 
 from crescando.client.binder.bind import Binder
-from crescando.client.data.constant import Constant
-from crescando.client.expressions.exact import compared
-from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder
+from crescando.client.data.constant import Constant, Numeral, scale_of
+from crescando.client.expressions.exact import SCALE_MAX, compared
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership, Placeholder
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
 from crescando.client.expressions.parameters import UNBOUND, Value, current_time, settle
 from crescando.client.expressions.translate import Node
+from crescando.client.sql.analytic.aggregates import corrected
 from crescando.client.sql.analytic.pushdown import Pushdown, Scan
 from crescando.client.sql.analytic.scope import Field, Query, Scope, find
-from crescando.client.sql.analytic.terms import Bindings, Writer, bounded, can_fail, converted, sql_type
-from crescando.client.sql.translate import AGGREGATES, StatementTranslator
+from crescando.client.sql.analytic.terms import FLOAT_DIGITS, Bindings, Writer, bounded, can_fail, sql_type
+from crescando.client.sql.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
 from crescando.engine.statement.functions import TEMPORAL, aggregate_type, common_type
-from crescando.engine.statement.shape import Term
+from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
-from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
 
 _BOOL, _INT, _FLOAT, _STRING = DataType.BOOL, DataType.INT64, DataType.FLOAT64, DataType.STRING
 
@@ -59,14 +61,15 @@ _SIGNATURES = {
     **_each("grouping", (1, (None,) * 31, _INT)),
 }
 _ORDERED_SETS = ("percentile_cont", "percentile_disc", "mode")
-_RENAMED = {"total": "sum", "every": "bool_and"}
+_WITH_CONSTANT = ("percentile", "quantile", "string_agg", "group_concat")
+"""Prefixes of the aggregates whose second argument must be a constant."""
+_RENAMED = {"every": "bool_and"}
 
 FUNCTIONS = frozenset({*_SIGNATURES, "generate_series"}) - AGGREGATES
 """The functions that need DuckDB."""
 
 _QUERIES = ("select", "subquery", "union", "intersect", "except", "values")
 _MODIFIERS = ("window", "filter", "withingroup", "ignorenulls", "respectnulls")
-_OPERATORS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
 _CLOCK = ("current_date", "current_timestamp")
 _INTERVALS = {"add_months": "to_months", "date_add": "to_days", "add_micros": "to_microseconds"}
 
@@ -84,9 +87,9 @@ class Context:
     def coerced(self, value: Field, kind: DataType) -> str:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
         if value.constant is UNBOUND:
-            return converted(value.sql, value.type, kind)
+            return self.bindings.converted(value.sql, value.type, kind)
         own, stored = _settled(value, kind)
-        return converted(self.bindings.constant(own, stored), own, kind)
+        return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
 
     def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
         """Return a query in parentheses, with its columns coerced to `kinds`."""
@@ -100,6 +103,8 @@ class Context:
 def shared_type(values: Sequence[Field], what: str) -> DataType:
     """Return the type that holds all `values`, or raise `TypeMismatchError`."""
     known = [each for each in values if each.constant is not None] or values
+    if _are_decimals(known):
+        known = [each.exact() for each in known]
     near = min(known, key=lambda each: (each.constant is not UNBOUND, each.type is _STRING)).type
     kinds = [each.type if each.constant is UNBOUND else _settled(each, near)[0] for each in known]
     if all(kind in TEMPORAL for kind in kinds):
@@ -110,9 +115,41 @@ def shared_type(values: Sequence[Field], what: str) -> DataType:
     return shared
 
 
+def shared_field(values: Sequence[Field], what: str) -> Field:
+    """Return the first of `values` as a column that holds them all."""
+    kind, known = shared_type(values, what), [each for each in values if each.constant is not None]
+    scales = [each.literal_scale if each.constant is UNBOUND else _scale(each.constant) for each in known]
+    is_literal = kind is _FLOAT and known and None not in scales
+    scale = max(cast(list[int], scales)) if is_literal else None
+    return Field(values[0].name, values[0].sql, kind, None, UNBOUND if known else None, scale)
+
+
+def _scale(constant: Value) -> int | None:
+    """Return the scale of a literal that can be recovered from a float64."""
+    if not (isinstance(constant, Numeral) or type(constant) is int):
+        return None
+    scale = scale_of(constant.exact) if isinstance(constant, Numeral) else 0
+    return scale if scale <= SCALE_MAX and abs(constant) < 10 ** (FLOAT_DIGITS - SCALE_MAX) else None
+
+
+def _are_decimals(values: Collection[Field]) -> bool:
+    """Check that some values are decimals, and that the only float columns are those of literals."""
+    floats = (each for each in values if each.type.is_float and each.constant is UNBOUND)
+    return any(each.type.is_decimal for each in values) and all(x.literal_scale is not None for x in floats)
+
+
 def _settled(value: Field, near: DataType) -> tuple[DataType, Any]:
     constant = cast(Constant, value.constant)
     return settle(constant if near.is_integer else compared(near, constant), near)
+
+
+def _widened(value: Field) -> str:
+    """Return an exact number in a type in which the sum of any two is exact."""
+    return f"CAST({value.sql} AS DECIMAL(38,{DIGITS_MAX}))"
+
+
+def _adapts(value: Field) -> bool:
+    return value.constant is None or value.literal_scale is not None
 
 
 class Scalars(StatementTranslator):
@@ -165,17 +202,18 @@ class Scalars(StatementTranslator):
             return self._leaf(self._call(node))
         if key == "anonymous" and node.this == "generate_series":
             raise self._refusal(node, "generate_series() is not supported outside FROM")
-        if key in _QUERIES:
+        if key in _QUERIES and not is_constant_query(node):
             query = self._subquery(node, 1)
-            return self._leaf(Field("subquery", f"({query.sql})", query.fields[0].type))
+            value = query.fields[0].seen_as(f"({query.sql})")
+            return self._leaf(value._replace(name="subquery", literal_scale=None))
         if key == "exists":
             self._only(node, "this")
             sql = self._context.query(node.this, self.scope).sql
             return self._leaf(Field("EXISTS", f"(EXISTS ({sql}))", _BOOL))
         if key == "in" and (node.args.get("query") or [each.key for each in node.expressions] == ["values"]):
             return self._quantified(node.this, "IN", node.args.get("query") or node.expressions[0])
-        if key in _OPERATORS and node.expression.key in ("any", "all"):
-            operator = f"{_OPERATORS[key]} {node.expression.key.upper()}"
+        if key in COMPARISONS and node.expression.key in ("any", "all"):
+            operator = f"{COMPARISONS[key]} {node.expression.key.upper()}"
             return self._quantified(node.this, operator, node.expression.this)
         result = super().expression(node)
         return self._clock(result.op) if isinstance(result, Call) and result.op in _CLOCK else result
@@ -201,8 +239,29 @@ class Scalars(StatementTranslator):
             return self._context.values[expression.key]
         return expression.value if isinstance(expression, Literal) else UNBOUND
 
+    def _adapted(self, expression: Expr, *, is_exact: bool = False) -> Expr:
+        """Let columns of NULLs or of decimal literals take their type from the other operands."""
+        if isinstance(expression, ColumnName):
+            value = self._leaves[expression.name]
+            if _adapts(value) and value.constant is not UNBOUND:
+                return Literal(cast(Constant, value.constant))
+            return self._leaf(value.exact() if is_exact else value)
+        if isinstance(expression, Membership):
+            return Membership(self._adapted(expression.term), expression.values)
+        if not isinstance(expression, Call):
+            return expression
+        op, args = expression.op, expression.args
+        is_value = [op != "case" or n % 2 == 1 or n == len(args) - 1 for n in range(len(args))]
+        operands = [x for arg in compress(args, is_value) for x in self._leaves_of(arg).values()]
+        is_exact = op not in ("and", "or") and (is_exact or _are_decimals(operands))
+        adapted = (self._adapted(arg, is_exact=is_exact and x) for arg, x in zip(args, is_value, strict=True))
+        return Call(op, tuple(adapted), expression.target)
+
     def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[Field, Term]:
         leaves = self._leaves_of(expression)
+        if (is_predicate or not isinstance(expression, ColumnName)) and any(map(_adapts, leaves.values())):
+            expression = self._adapted(expression)
+            leaves = self._leaves_of(expression)
         columns = tuple(ColumnDef(name, each.type, True, n) for n, (name, each) in enumerate(leaves.items()))
         binder = Binder(TableSchema("query", columns, ""), self._context.values)
         term = binder.predicate(expression) if is_predicate else binder.projection(expression)
@@ -210,7 +269,9 @@ class Scalars(StatementTranslator):
             return leaves[expression.name], term
         stored = [slot.stored for slot in binder.slots]
         sql = Writer(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
-        return Field("expression", sql, term.type, None, self._constant(expression)), term
+        constant = self._constant(expression)
+        scale = _scale(constant) if term.type is _FLOAT else None
+        return Field("expression", sql, term.type, None, constant, scale), term
 
     def _condition(self, whole: Expr, scans: Sequence[Scan]) -> str:
         conjuncts = []
@@ -252,21 +313,36 @@ class Scalars(StatementTranslator):
             raise self._refusal(within, f"this WITHIN GROUP is not supported for {name}()")
         if not within and name.startswith("percentile"):
             raise self._refusal(node, f"write {name}(fraction) WITHIN GROUP (ORDER BY value)")
-        args, result = self._arguments(node, [within.expressions[0].this, *nodes] if within else nodes)
-        sql = f"{_RENAMED.get(name, name)}({'DISTINCT ' * ('distinct' in clauses)}"
-        sql += ", ".join(args[1:] if within else args)
-        if "order" in clauses:
-            sql += self.order(clauses["order"])
-        sql += " IGNORE NULLS)" if "ignorenulls" in clauses else ")"
-        if within:
-            sql += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
+        guard = ""
         if "filter" in clauses:
-            sql += f" FILTER (WHERE {self.value(clauses['filter'].expression.this, is_predicate=True).sql})"
+            guard = self.value(clauses["filter"].expression.this, is_predicate=True).sql
+        nodes = [within.expressions[0].this, *nodes] if within else nodes
+        args, kinds, result = self._arguments(node, nodes, guard)
+        tail = ""
+        if "order" in clauses:
+            tail += self.order(clauses["order"], lambda key: self._guarded(self.expression(key), guard).sql)
+        tail += " IGNORE NULLS)" if "ignorenulls" in clauses else ")"
+        if within:
+            tail += f" WITHIN GROUP ({self.order(within, lambda _: args[0])})"
+        tail += guard and f" FILTER (WHERE {guard})"
         if "window" in clauses:
-            sql += f" OVER ({self._window(clauses['window'])})"
-        if name == "total":
-            sql = f"coalesce({sql}, 0)"
-        return Field(f"{name}()", f"CAST({sql} AS {sql_type(result)})", result)
+            tail += f" OVER ({self._window(clauses['window'])})"
+        is_distinct = "distinct" in clauses
+
+        def call(function: str, *arguments: str) -> str:
+            return (
+                f"{_RENAMED.get(function, function)}({'DISTINCT ' * is_distinct}{', '.join(arguments)}{tail}"
+            )
+
+        sql = corrected(name, args[1:] if within else args, kinds[0] if kinds else result, is_distinct, call)
+        return Field(f"{name}()", bounded(f"CAST({sql} AS {sql_type(result)})"), result)
+
+    def _guarded(self, expression: Expr, guard: str) -> Field:
+        """Compile an aggregate's argument, which DuckDB evaluates even on rows that FILTER rejects."""
+        value, term = self._bound(expression)
+        if not guard or not isinstance(term, Apply):
+            return value
+        return value._replace(sql=f"CASE WHEN {guard} THEN {value.sql} END")
 
     def _unwrapped(self, node: Node) -> tuple[Node, list[Node], dict[str, Node]]:
         """Return a call, its arguments, and the clauses around it or inside its parentheses."""
@@ -288,8 +364,10 @@ class Scalars(StatementTranslator):
             self._only(args.pop())
         return node, args, clauses
 
-    def _arguments(self, call: Node, nodes: Sequence[Node]) -> tuple[list[str], DataType]:
-        """Return the SQL of a call's arguments and the type of its result."""
+    def _arguments(
+        self, call: Node, nodes: Sequence[Node], guard: str
+    ) -> tuple[list[str], list[DataType], DataType]:
+        """Return the SQL and the types of a call's arguments, and the type of its result."""
         name = call.this
         least, wanted, result = _SIGNATURES[name]
         if not least <= len(nodes) <= len(wanted):
@@ -297,7 +375,10 @@ class Scalars(StatementTranslator):
         values, kinds = [], []
         for node, kind in zip(nodes, wanted, strict=False):
             expression = self.expression(node)
-            value = self._bound(expression.cast(kind) if kind is _STRING else expression)[0]
+            is_constant = values and name.startswith(_WITH_CONSTANT)
+            value = self._guarded(
+                expression.cast(kind) if kind is _STRING else expression, "" if is_constant else guard
+            )
             if kind and value.constant is not None and common_type([value.type, kind]) is not kind:
                 raise TypeMismatchError(f"{name}() takes {kind.value}, not {value.type.value}; cast it")
             values.append(value)
@@ -306,7 +387,7 @@ class Scalars(StatementTranslator):
             kinds[0] = kinds[2] = shared_type(values[::2], f"{name}()")
         if name in ("sum", "avg"):
             result = aggregate_type(name, kinds[0])
-        return list(map(self._context.coerced, values, kinds)), result or kinds[0]
+        return list(map(self._context.coerced, values, kinds)), kinds, result or kinds[0]
 
     def _window(self, node: Node) -> str:
         parts: dict[str, Node] = {}
@@ -325,14 +406,22 @@ class Scalars(StatementTranslator):
                 raise self._refusal(base, f"there is no window {base.name!r}")
             node, windows = windows[n], windows[:n]
         keys = ", ".join(self.value(each).sql for each in parts.get("partition_by", ()))
-        order = self.order(parts["order"]) if "order" in parts else ""
-        return (
-            (keys and f"PARTITION BY {keys}")
-            + order
-            + (self._frame(parts["spec"]) if "spec" in parts else "")
-        )
+        order, spec = parts.get("order"), parts.get("spec")
+        key = self._decimal_range_key(order, spec) if order and spec else None
+        sql = keys and f"PARTITION BY {keys}"
+        if order:
+            sql += self.order(order, (lambda _: _widened(key)) if key else None)
+        return sql + (self._frame(spec, key is not None) if spec else "")
 
-    def _frame(self, spec: Node) -> str:
+    def _decimal_range_key(self, order: Node, spec: Node) -> Field | None:
+        """Return the sort key of a RANGE frame whose bounds need decimal arithmetic."""
+        offsets = [x for x in map(spec.args.get, ("start", "end")) if x and not isinstance(x, str)]
+        if spec.text("kind").upper() != "RANGE" or len(order.expressions) != 1 or not offsets:
+            return None
+        key = self.value(order.expressions[0].this).exact()
+        return key if key.type.is_exact else None
+
+    def _frame(self, spec: Node, is_decimal: bool) -> str:
         def word(name: str, *allowed: str) -> str:
             if (found := str(spec.text(name)).upper()) not in allowed:
                 raise self._refusal(spec, f"invalid window frame; expected {' or '.join(allowed)}")
@@ -342,7 +431,7 @@ class Scalars(StatementTranslator):
             node = spec.args.get(name) or "CURRENT ROW"
             if node == "CURRENT ROW" and not spec.args.get(f"{name}_side"):
                 return "CURRENT ROW"
-            offset = word(name, "UNBOUNDED") if isinstance(node, str) else self._offset(node)
+            offset = word(name, "UNBOUNDED") if isinstance(node, str) else self._offset(node, is_decimal)
             return f"{offset} {word(f'{name}_side', 'PRECEDING', 'FOLLOWING')}"
 
         sql = f" {word('kind', 'ROWS', 'RANGE', 'GROUPS')} BETWEEN {bound('start')} AND {bound('end')}"
@@ -350,8 +439,14 @@ class Scalars(StatementTranslator):
             sql += f" EXCLUDE {word('exclude', 'CURRENT ROW', 'GROUP', 'TIES', 'NO OTHERS')}"
         return sql
 
-    def _offset(self, node: Node) -> str:
+    def _offset(self, node: Node, is_decimal: bool) -> str:
         expression = self.expression(node)
+        if is_decimal:
+            constant = self._constant(expression)
+            if isinstance(constant, float):
+                expression = Literal(compared(DataType.decimal(DIGITS_MAX), constant))
+            offset = self._bound(expression)[0]
+            return _widened(offset) if offset.type.is_exact else f"({offset.sql})"
         parts = []
         for unit, amount in parts_of(expression):
             op, factor = UNITS[unit]

@@ -9,10 +9,11 @@ from typing import NamedTuple, TypeVar
 from crescando.client.expressions.parameters import UNBOUND, Value
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.pushdown import Origin, Scan
+from crescando.client.sql.analytic.terms import sql_type
 from crescando.client.sql.parsing import Parsed
 from crescando.client.sql.translate import name_of, only
 from crescando.errors import UnknownColumnError
-from crescando.schema import DataType
+from crescando.schema import DIGITS_MAX, DataType
 
 T = TypeVar("T")
 
@@ -26,6 +27,19 @@ class Field(NamedTuple):
     origin: Origin | None = None
     constant: Value = UNBOUND
     """The value of a bare constant, whose type still adapts to the values that it is combined with."""
+    literal_scale: int | None = None
+    """For a float64 that holds only decimal literals, their scale. Combined with decimals, it is exact."""
+
+    def exact(self) -> Field:
+        """Return a column of decimal literals as a decimal, and any other unchanged."""
+        if self.literal_scale is None or self.constant is not UNBOUND:
+            return self
+        kind = DataType.decimal(DIGITS_MAX, self.literal_scale)
+        return Field(self.name, f"CAST({self.sql} AS {sql_type(kind)})", kind)
+
+    def seen_as(self, sql: str) -> Field:
+        """Return an output as the enclosing query sees it. Only NULL stays constant in an outer join."""
+        return self._replace(sql=sql, constant=None if self.constant is None else UNBOUND)
 
     def use(self) -> Field:
         """Record that the query reads this column."""

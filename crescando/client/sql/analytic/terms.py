@@ -9,7 +9,7 @@ Invariants:
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Any, NamedTuple
 
 from crescando.engine.expressions.python_values import python_value
@@ -20,6 +20,9 @@ from crescando.schema import DataType
 
 SQL_MAX = 4 << 20
 """Characters of generated SQL. Operators that repeat an operand double it at each level of nesting."""
+
+FLOAT_DIGITS = 15
+"""A float64 distinguishes all decimals of this many digits."""
 
 _LIST_MAX = 32
 """A longer IN list is one parameter."""
@@ -78,11 +81,6 @@ def sql_type(kind: DataType) -> str:
     return _TYPES.get(kind) or kind.value.upper()
 
 
-def converted(sql: str, source: DataType, target: DataType) -> str:
-    """Apply DuckDB's own cast, if the types differ."""
-    return sql if sql_type(source) == sql_type(target) else f"CAST({sql} AS {sql_type(target)})"
-
-
 def bounded(sql: str) -> str:
     """Return generated SQL; raise `StatementError` if it is too long."""
     if len(sql) > SQL_MAX:
@@ -124,6 +122,22 @@ class Bindings:
         self.values[name] = [_bound(kind, each) for each in stored] if is_list else _bound(kind, stored)
         return f"CAST(${name} AS {sql_type(kind)}{'[]' * is_list})"
 
+    def converted(self, sql: str, source: DataType, target: DataType) -> str:
+        """Widen a value, if the types differ."""
+        if sql_type(source) == sql_type(target):
+            return sql
+        native = f"CAST({sql} AS {sql_type(target)})"
+        if not (source.is_decimal and target.is_float and source.precision > FLOAT_DIGITS):
+            return native
+        # DuckDB rounds a longer decimal twice.
+        exact = self.call(Callback("cast", (source,), target), [sql])
+        return f"CASE WHEN abs({native}) < 1e{FLOAT_DIGITS - source.scale} THEN {native} ELSE {exact} END"
+
+    def call(self, callback: Callback, arguments: Iterable[str]) -> str:
+        """Return the SQL that calls back into the engine's evaluator."""
+        self.callbacks.add(callback)
+        return f'"{callback.name}"({", ".join(arguments)})'
+
 
 def _bound(kind: DataType, stored: Any) -> Any:
     if stored is None or kind.is_textual or kind.is_integer or kind is DataType.BOOL:
@@ -148,12 +162,11 @@ class Writer:
             sql = self._bindings.constant(term.type, self._stored[term.index])
         else:
             sql = bounded(self._equivalent(term) or self._callback(term))
-        return converted(sql, term.type, target or term.type)
+        return self._bindings.converted(sql, term.type, target or term.type)
 
     def _callback(self, term: Apply) -> str:
         callback = Callback(term.op, tuple(arg.type for arg in term.args), term.type)
-        self._bindings.callbacks.add(callback)
-        return f'"{callback.name}"({", ".join(map(self.write, term.args))})'
+        return self._bindings.call(callback, map(self.write, term.args))
 
     def _equivalent(self, term: Apply) -> str | None:
         op, args, kind = term.op, term.args, term.type
@@ -178,7 +191,8 @@ class Writer:
         source = args[0].type
         if op == "cast":
             is_alike = source is kind or source.is_integer or (source in TEMPORAL and kind in TEMPORAL)
-            return self.write(args[0], kind) if is_alike else None
+            is_widened = source.is_decimal and kind is DataType.FLOAT64
+            return self.write(args[0], kind) if is_alike or is_widened else None
         if op in ("like", "concat") and len(args) == 2:
             return f"({(' LIKE ' if op == 'like' else ' || ').join(map(self.write, args))})"
         if op not in _EQUIVALENTS or (op == "length" and source is DataType.BYTES):
@@ -212,8 +226,6 @@ class Writer:
         return f"CASE WHEN {left} = {right} THEN {exact} ELSE {plain} END"
 
     def _may_round(self, args: Sequence[Term]) -> bool:
-        if any(arg.type.is_decimal for arg in args):
-            return True
         constants = [self._stored[arg.index] or 0 for arg in args if isinstance(arg, Parameter)]
         return any(arg.type is DataType.INT64 for arg in args) and all(abs(x) >= 1 << 53 for x in constants)
 

@@ -1,0 +1,124 @@
+"""IN, ANY and ALL over the result of a subquery, as predicates that storage evaluates for a write."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from decimal import Decimal
+from typing import Any, NamedTuple, cast
+
+from crescando.client.data.answer import Answer
+from crescando.client.data.constant import physical, units_of
+from crescando.client.expressions.expression import Expr, Literal, Membership, call
+from crescando.client.expressions.functions import all_of, any_of, concat, when
+from crescando.engine.expressions.decimals import write
+from crescando.engine.expressions.python_values import python_values
+from crescando.schema import DataType
+
+_BRANCHES_MAX = 32
+"""With more distinct values than this, rows are looked up by one string key instead of an OR of branches."""
+
+_UNKNOWN = Literal(None).cast(DataType.BOOL)
+
+Row = tuple[Any, ...]
+
+
+class Tested(NamedTuple):
+    """A value on the left of IN, ANY or ALL."""
+
+    term: Expr
+    type: DataType
+
+
+def quantified(tested: Sequence[Tested], op: str, is_all: bool, answer: Answer, *, is_filter: bool) -> Expr:
+    """Return ``tested op ANY (answer)``, or ALL. Several values take only ``= ANY`` and ``<> ALL``.
+
+    With `is_filter`, the caller treats unknown as false, which allows a much smaller expression.
+    """
+    pairs = zip(tested, answer.types, map(python_values, answer._columns), strict=True)
+    terms, columns = zip(*(_alike(*each) for each in pairs), strict=True)
+    rows = list(dict.fromkeys(zip(*columns, strict=True)))
+    if op == ("<>" if is_all else "="):
+        found = _member(terms, rows, has_unknown=is_all or not is_filter)
+        return ~found if is_all else found
+    # The smallest value, the largest (NaN is above all) and a NULL decide every other comparison.
+    values = sorted((x for (x,) in rows if x is not None), key=lambda x: (x != x, x))
+    deciding = [*values[:1], *values[1:][-1:], *([None] if len(values) < len(rows) else [])]
+    return (all_of if is_all else any_of)(call(op, terms[0].term, each) for each in deciding)
+
+
+class _Column(NamedTuple):
+    term: Expr
+    key_type: DataType | None
+    """The term's type, if its values and the subquery's can be compared as strings."""
+
+
+def _alike(tested: Tested, kind: DataType, values: list[Any]) -> tuple[_Column, list[Any]]:
+    """Compare an exact number with a float as float64, as a query does."""
+    term, own = tested
+    if own.is_exact and kind.is_float:
+        return _Column(term.cast(DataType.FLOAT64), None), values
+    if own.is_float and kind.is_exact:
+        return _Column(term, None), [x if x is None else float(x) for x in values]
+    has_key = (own.is_exact and kind.is_exact) or (own is kind and not own.is_float)
+    return _Column(term, own if has_key and own is not DataType.BYTES else None), values
+
+
+def _member(columns: Sequence[_Column], rows: Sequence[Row], *, has_unknown: bool) -> Expr:
+    """Return ``columns IN rows``; without `has_unknown`, possibly false instead of unknown."""
+    if not rows:
+        return Literal(False)
+    if len(columns) == 1:
+        return Membership(columns[0].term, tuple(x for (x,) in rows))
+    counts = [len(set(values)) for values in zip(*rows, strict=True)]
+    if min(counts) > _BRANCHES_MAX and all(each.key_type for each in columns):
+        return _by_key(columns, rows, has_unknown)
+    # The column with the most values, or those that form a key, are left for the lists at the end.
+    at = counts.index(min(counts))
+    if len(columns) > 2 and counts[at] > _BRANCHES_MAX:
+        at = next(n for n, each in enumerate(columns) if not each.key_type)
+    groups: dict[Any, list[Row]] = {}
+    for row in rows:
+        groups.setdefault(row[at], []).append(row)
+    term = columns[at].term
+    return any_of(
+        (term == value) & _without(at, columns, group, has_unknown) for value, group in groups.items()
+    )
+
+
+def _without(at: int, columns: Sequence[_Column], rows: Sequence[Row], has_unknown: bool) -> Expr:
+    """Return the membership of the other columns."""
+    shorter = dict.fromkeys((*row[:at], *row[at + 1 :]) for row in rows)
+    return _member([*columns[:at], *columns[at + 1 :]], list(shorter), has_unknown=has_unknown)
+
+
+def _by_key(columns: Sequence[_Column], rows: Sequence[Row], has_unknown: bool) -> Expr:
+    kinds = [each.key_type for each in columns if each.key_type]
+    parts = [x for each, kind in zip(columns, kinds, strict=True) for x in (_key_term(each.term, kind), ",")]
+    keys = tuple("".join(f"{x}," for x in map(_key_value, row, kinds)) for row in rows if None not in row)
+    found = [Membership(concat(*parts), keys).is_true()]
+    # Where either side is NULL, a match of the other columns makes the result unknown.
+    for at, column in enumerate(columns if has_unknown else ()):
+        nulls = [row for row in rows if row[at] is None]
+        others = when(column.term.is_null(), _without(at, columns, rows, True))
+        found.append(_UNKNOWN & others.otherwise(_without(at, columns, nulls, True)))
+    return any_of(found)
+
+
+def _key_term(term: Expr, kind: DataType) -> Expr:
+    if kind is DataType.STRING:
+        return concat(term.length(), ":", term)
+    if kind.is_timestamp:
+        return call("extract_epoch", term)
+    return term
+
+
+def _key_value(value: Any, kind: DataType) -> str:
+    """Return the string that `_key_term` gives for an equal value."""
+    if kind is DataType.STRING:
+        return f"{len(value)}:{value}"
+    if kind.is_timestamp:
+        return write(cast(int, physical(value)), 6)
+    if kind.is_exact:
+        units = units_of(value, kind.scale) if kind.is_decimal or isinstance(value, Decimal) else value
+        return "none" if units is None else write(units, kind.scale)
+    return str(value).lower()

@@ -1,0 +1,57 @@
+"""A sample of the differential test, and proof that it notices wrong results."""
+
+import pytest
+
+from crescando.client.sql import parsing, writes
+from crescando.client.sql.analytic.scalars import Scalars
+from tests.scale import scaled
+from tests.sql import differential, generator
+
+
+@pytest.fixture(scope="module")
+def paths():
+    with differential.own_paths() as targets:
+        yield targets
+
+
+@pytest.fixture(scope="module")
+def postgres():
+    if reason := differential.postgres_unavailable():
+        pytest.skip(f"no comparison with PostgreSQL: {reason}")
+    with differential.postgres() as target:
+        yield target
+
+
+def test_generated_statements_agree_with_postgresql(paths, postgres):
+    n = scaled(120, 2000)
+    report = differential.compare(paths, [postgres], range(n))
+
+    assert not report.differences, "\n".join(report.differences)
+    assert report.counts["postgresql"] > 0.8 * n
+    assert report.counts["with_rows"] > 0.6 * n
+
+
+def finds_difference(paths, servers, *fragments):
+    """Run statements that contain all `fragments`, and that no other test has put in a plan cache."""
+    seeds = (n for n in range(50_000, 55_000) if all(x in generator.statement(n).sql for x in fragments))
+    found = (differential.compare(paths, servers, [seed]).differences for seed in seeds)
+    return next(filter(None, found), [""])[0]
+
+
+def test_a_bug_in_every_path_is_found_by_postgresql(paths, postgres, monkeypatch):
+    monkeypatch.setattr(parsing, "grouped", lambda tokens, **_: list(tokens))
+
+    assert "\n  postgresql: " in finds_difference(paths, [postgres], "DISTINCT", "= t.b IS NOT TRUE")
+
+
+def test_a_bug_in_duckdb_alone_is_found(paths, monkeypatch):
+    monkeypatch.setattr(Scalars, "_guarded", lambda self, expression, guard: self._bound(expression)[0])
+
+    assert "\n  duckdb: " in finds_difference(paths, [], "<> 0) FROM t GROUP BY")
+
+
+def test_a_write_that_chooses_other_rows_than_its_query_is_found(paths, monkeypatch):
+    quantified = writes.quantified
+    monkeypatch.setattr(writes, "quantified", lambda *args, **options: quantified(*args, **options).is_true())
+
+    assert "\n  duckdb: " in finds_difference(paths, [], "DELETE", " NOT IN (SELECT", "UNKNOWN RETURNING")
