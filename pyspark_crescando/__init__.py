@@ -25,7 +25,7 @@ from pyspark.sql.types import StructType
 
 from crescando.client.bulk.tickets import LoadTicket
 from crescando.errors import SpecError
-from crescando.spark.catalog import declared_options, store_options, stored_options
+from crescando.spark.catalog import declared_options, scan_options, store_options
 from crescando.spark.change_stream import ChangeStream, stream_schema
 from crescando.spark.environment import driver_defaults
 from crescando.spark.options import (
@@ -79,21 +79,21 @@ class DefaultSource(DataSource):
 
     def reader(self, schema: StructType) -> Reader:
         """Return a reader for these columns."""
-        given = self.options if "table" in self.options else {**stored_options(schema), **self.options}
-        if "table" not in given:
-            raise SpecError(
-                "a read needs the option table; in CREATE TABLE ... USING crescando, omit the column list, "
-                "or Spark does not pass the options on"
-            )
+        given = scan_options(schema, {**self.defaults, **self.options})
         if is_stream(given):
             raise SpecError(
                 f"the options changes, keep and retain_s do not apply to a batch read of table "
                 f"{given['table']!r}: use spark.readStream, or omit them"
             )
-        return Reader(read_options(given, defaults=self.defaults), schema, self.frame_id)
+        return Reader(read_options(given, defaults={}), schema, self.frame_id)
 
     def streamReader(self, schema: StructType) -> DataSourceStreamReader:  # noqa: N802  # Spark's name.
         """Return a reader of the table's changes."""
+        if "table" not in self.options:
+            raise SpecError(
+                "a streaming read needs the option table, and cannot read a catalog table: use "
+                "spark.readStream.format('crescando').options(...).load()"
+            )
         options = stream_options(self.options, defaults=self.defaults)
         if find_spec("pyspark.sql.streaming.datasource") is None:
             raise SpecError(

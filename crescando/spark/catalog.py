@@ -1,20 +1,30 @@
 """Options of tables declared with ``CREATE TABLE … USING crescando``.
 
 Spark passes a catalog table's options to a Python data source only when it infers the schema.
-Later scans receive just that schema, so the options are stored in its first column's metadata.
-Writes never use them: a query's columns can carry the metadata of the table that it *reads*.
+Later scans receive just the catalog's copy of that schema, so the options are stored in its first
+column's metadata. Ordinary metadata follows a column into frames, files and other tables, which
+would then read the wrong table. The options therefore use a key that Spark treats as internal and
+omits from tables created from a query and, since Spark 4.3, from every frame.
 """
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from typing import TYPE_CHECKING
+
+from crescando.errors import SpecError
+from crescando.spark.scan_rule import OWN_SOURCE, is_spark_4_3
 
 if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
-_KEY = "crescando.options"
+# One of Catalyst's INTERNAL_METADATA_KEYS. Its value is a string, which only file sources interpret.
+_KEY = "__file_source_generated_metadata_col"
+# Written by earlier releases, and still present in persistent metastores.
+_OLD_KEY = "crescando.options"
 _PREFIX = "option."
+_SELECT_ROWS = ("url", "table", "where")
 
 
 def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
@@ -28,9 +38,47 @@ def declared_options(properties: Mapping[str, str]) -> dict[str, str] | None:
 
 def store_options(schema: StructType, options: Mapping[str, str]) -> None:
     """Record a table's options in its schema."""
-    schema.fields[0].metadata = {_KEY: dict(options)}
+    schema.fields[0].metadata = {_KEY: json.dumps(dict(options))}
 
 
-def stored_options(schema: StructType) -> dict[str, str]:
-    """Return the options that `store_options` recorded; empty if there are none."""
-    return next((dict(field.metadata[_KEY]) for field in schema.fields if _KEY in field.metadata), {})
+def scan_options(schema: StructType, given: Mapping[str, str]) -> dict[str, str]:
+    """Return the options of a scan. Unless they name a table, its declaration completes them.
+
+    Raises
+    ------
+    SpecError
+        If no table is named, or if a scan that may share its data source selects other rows than declared.
+    """
+    if "table" in given:
+        # Before Spark 4.3, the key can also come from a frame's schema that was passed to load().
+        declared, options = _stored_options(schema) if is_spark_4_3() else {}, dict(given)
+    else:
+        declared = _stored_options(schema) or _old_options(schema)
+        options = {**declared, **given}
+    if "table" not in options:
+        raise SpecError(
+            "a read needs the option table. Spark does not pass on the options of a catalog table that was "
+            "created with a column list, AS SELECT or saveAsTable: drop it, which keeps the stored rows, "
+            "and declare it with CREATE TABLE name USING crescando OPTIONS (...)"
+        )
+    if options.pop(OWN_SOURCE, None) or not declared:
+        return options
+    for name in _SELECT_ROWS:
+        if options.get(name) != declared.get(name):
+            raise SpecError(
+                f"a scan cannot change the option {name} of the catalog table for {declared['table']!r} in "
+                "this session, because Spark would apply it to other scans: use a WHERE clause, or "
+                "spark.read.format('crescando').options(...).load()"
+            )
+    return options
+
+
+def _stored_options(schema: StructType) -> dict[str, str]:
+    return next((json.loads(field.metadata[_KEY]) for field in schema.fields if _KEY in field.metadata), {})
+
+
+def _old_options(schema: StructType) -> dict[str, str]:
+    # Copies of a table inherit the old key, but Spark makes all of their columns nullable.
+    if all(field.nullable for field in schema.fields):
+        return {}
+    return next((field.metadata[_OLD_KEY] for field in schema.fields if _OLD_KEY in field.metadata), {})

@@ -221,6 +221,7 @@ def extract(
         As for `load`.
     n_parts : int, optional
         The requested number of partitions; there is at least one per storage process that holds rows.
+        Defaults to Spark's default parallelism; under Spark Connect, it depends on the table's size.
     lease_s : float
         The snapshot expires after this many seconds without a read. Using the DataFrame
         after that is an error, so save or cache it first.
@@ -236,11 +237,17 @@ def extract(
         {**_where_to(url, tls, client, table, columns), "lease_s": lease_s, "timeout_s": timeout_s}
     )
     schema = spark_schema(look_up(options), options.columns)
-    pieces = pin(
-        options, schema.fieldNames(), condition(where), n_parts or spark.sparkContext.defaultParallelism
-    )
+    pieces = pin(options, schema.fieldNames(), condition(where), n_parts or _parallelism(spark))
     indices = spark.range(0, len(pieces), 1, len(pieces))
     return indices.mapInArrow(partial(_extracted, pieces, schema), schema)
+
+
+def _parallelism(spark: SparkSession) -> int | None:
+    """Return the application's default parallelism; None under Spark Connect, which does not report it."""
+    try:
+        return spark.sparkContext.defaultParallelism
+    except (AttributeError, NotImplementedError):  # The latter in Spark 3.5.
+        return None
 
 
 def _extracted(pieces: tuple[Piece, ...], schema: Any, batches: Iterable[Any]) -> Iterator[Any]:

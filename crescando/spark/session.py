@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import os
 from typing import TYPE_CHECKING
 
 from crescando.errors import SpecError
 from crescando.spark.environment import publish
+from crescando.spark.scan_rule import install
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -23,7 +25,8 @@ connections; nothing is printed but what a program prints itself."""
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     """Apply the recommended settings to a Spark session builder.
 
-    In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``.
+    In the session, ``format("crescando")`` follows changes to ``CRESCANDO_URL`` and ``CRESCANDO_TLS``,
+    and, in Spark 4.3 and newer without Spark Connect, each scan of a catalog table can have its own options.
 
     Parameters
     ----------
@@ -38,7 +41,7 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     Raises
     ------
     SpecError
-        If no supported Java version is found.
+        If no supported Java version is found, unless the builder names a Spark Connect server.
 
     Examples
     --------
@@ -48,18 +51,22 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     # Whole clusters come with it, and workers, who import this package, need none of them.
     from crescando.nodes.doctor import java
 
-    found = java()
-    if found.grade != "good":
+    remote = builder._options.get("spark.remote", os.environ.get("SPARK_REMOTE", ""))
+    is_remote = str(remote).startswith("sc://")
+    if not is_remote and (found := java()).grade != "good":
         raise SpecError(f"Spark needs Java: {found.text}; {found.mend}")
     for name, value in SETTINGS.items():
-        builder = builder.config(name, value)
+        # A Spark Connect client can change only the settings of its own session.
+        if not is_remote or name.startswith("spark.sql."):
+            builder = builder.config(name, value)
     create = builder.getOrCreate
 
     def get_or_create() -> SparkSession:
         session = create()
         publish()
+        install(session)
         return session
 
-    # Publishing needs the running application, and Spark has no hook for its start.
+    # Both steps need the running application, and Spark has no hook for its start.
     builder.getOrCreate = get_or_create  # type: ignore[method-assign]
     return builder

@@ -130,3 +130,29 @@ def test_what_a_try_without_any_result_has_left_is_dropped_by_the_next(
     stream.run()
     assert stream.n_open(store) == 0
     assert stream.ids() == list(range(5))
+
+
+@full_only
+def test_output_mode_update_is_refused(stream):
+    stream.add(0, 1)
+    with pytest.raises(StreamingQueryException, match="crescando does not support Update mode"):
+        stream.run(mode="update", write="upsert")
+    assert stream.ids() == []
+
+
+@full_only
+def test_a_static_table_in_a_stream_is_one_snapshot(spark, at, table, tmp_path):
+    table.insert([{"id": number, "amount": 1} for number in range(2)]).result()
+    static = spark.read.format("crescando").load(**at, table=table.name)
+    (tmp_path / "0.json").write_text('{"id": 0}')
+    keys = spark.readStream.schema("id long").json(str(tmp_path))
+    query = keys.join(static, "id").writeStream.format("memory").queryName(table.name).start()
+    try:
+        query.processAllAvailable()
+        table.update("id >= 0", {"amount": 2}).result()
+        (tmp_path / "_1.json").write_text('{"id": 1}')
+        (tmp_path / "_1.json").rename(tmp_path / "1.json")
+        query.processAllAvailable()
+    finally:
+        query.stop()
+    assert sorted((row.id, row.amount) for row in spark.table(table.name).collect()) == [(0, 1), (1, 1)]

@@ -307,3 +307,12 @@ def test_a_table_like_a_frame_has_the_types_of_table_schema(spark, store):
     wanted = [("id", "int32"), ("at", "timestamp"), ("wall", "timestamp_ntz"), ("price", "decimal(18,9)")]
     for schema in (alike, table_schema("t", df, primary_key="id")):
         assert [(column.name, column.type.value) for column in schema.columns] == wanted
+
+
+def test_an_upsert_of_some_columns_keeps_the_others_but_a_replacement_clears_them(spark, at, table):
+    table.insert([{"id": number, "amount": 1, "note": "old"} for number in range(2)]).result()
+    for key, mode in enumerate([{"write": "upsert"}, {"rule": "replace"}]):
+        load(
+            spark.sql(f"SELECT {key} AS id, 2 AS amount"), table.name, columns=["id", "amount"], **at, **mode
+        )
+    assert sorted(table.select(["id", "amount", "note"]).rows()) == [(0, 2, "old"), (1, 2, None)]

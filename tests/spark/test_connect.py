@@ -1,0 +1,80 @@
+"""The connector under Spark Connect."""
+
+import os
+import signal
+import socket
+import subprocess
+import sys
+from pathlib import Path
+from types import SimpleNamespace
+
+import pyspark
+import pytest
+from pyspark.sql import SparkSession
+
+from crescando.spark import configure, extract
+from tests.scale import full_only
+from tests.spark.conftest import PATIENCE_S
+from tests.spark.tables import fresh, keyed
+
+CLIENT = """
+import sys
+from pyspark.sql import SparkSession
+from crescando.spark import configure, extract, load, lookup
+
+remote, url, tls, table = sys.argv[1:]
+at = {"url": url, "tls": tls}
+spark = configure(SparkSession.builder.remote(remote)).getOrCreate()
+before = extract(spark, table, "id > 1", **at)
+print(load(before.selectExpr("id + 10 AS id", "amount", "note"), table, **at).inserted)
+print(sorted(row.id for row in before.collect()))
+print(lookup(spark.range(12, 13), table, "id", **at).first().amount)
+print(spark.read.format("crescando").load(table=table, **at).count())
+"""
+
+
+@pytest.fixture
+def table(store):
+    made = store.create_table(keyed(fresh("connect")))
+    made.insert([{"id": number, "amount": 7} for number in (1, 2, 3)]).result()
+    return made.name
+
+
+def test_extract_needs_no_spark_context(spark, at, table):
+    session = SimpleNamespace(range=spark.range)
+    assert sorted(row.id for row in extract(session, table, "id > 1", **at).collect()) == [2, 3]
+
+
+def test_a_client_needs_no_java_and_sets_only_session_settings(monkeypatch):
+    monkeypatch.setenv("JAVA_HOME", "/nowhere")
+    builder = configure(SparkSession.Builder().remote("sc://127.0.0.1:1"))
+    assert set(builder._options) == {"spark.remote", "spark.sql.execution.pyspark.udf.hideTraceback.enabled"}
+
+
+@full_only
+def test_a_client_of_a_real_server_extracts_loads_and_looks_up(at, table, tmp_path):
+    for module in ("grpc", "grpc_status", "zstandard"):
+        pytest.importorskip(module, reason="requires pyspark[connect]")
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    home = Path(pyspark.__file__).parent
+    command = [
+        home / "bin" / "spark-submit",
+        "--master=local[2]",
+        "--class=org.apache.spark.sql.connect.service.SparkConnectServer",
+        "--conf=spark.connect.grpc.binding.address=127.0.0.1",
+        f"--conf=spark.connect.grpc.binding.port={port}",
+        "--conf=spark.ui.enabled=false",
+        "--driver-java-options=-XX:TieredStopAtLevel=1 -XX:ReservedCodeCacheSize=256m",
+    ]
+    variables = {"SPARK_HOME": str(home), "SPARK_LOCAL_IP": "127.0.0.1", "PYSPARK_PYTHON": sys.executable}
+    with subprocess.Popen(
+        command, cwd=tmp_path, env=os.environ | variables, start_new_session=True
+    ) as server:
+        try:
+            # A process cannot have both kinds of session. The client retries until the server listens.
+            client = [sys.executable, "-c", CLIENT, f"sc://127.0.0.1:{port}", at["url"], at["tls"], table]
+            output = subprocess.check_output(client, text=True, timeout=2 * PATIENCE_S)
+        finally:
+            os.killpg(server.pid, signal.SIGKILL)
+    assert output.splitlines() == ["2", "[2, 3]", "7", "5"]
