@@ -118,6 +118,9 @@ class IntervalCompiler(compiler.SQLCompiler):
 
     def visit_binary(self, binary: Any, *args: Any, **kw: Any) -> Any:
         operator, left, right = binary.operator, binary.left, binary.right
+        if kw.get("add_to_result_map") and (kind := _kind(binary)):
+            # SQLAlchemy 2.0 does not label -x or DISTINCT x, and would take each operand for a result column.
+            kw.pop("add_to_result_map")("anon", "anon", (binary, *kw.get("result_map_targets", ())), kind())
         if operator in _ARITHMETIC and (text := self._arithmetic(operator, left, right, kw)):
             return text
         if operators.is_comparison(operator) and operator in compiler.OPERATORS:
