@@ -20,6 +20,7 @@ from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Bits, Lane, Packed, lane_parts
 from crescando.engine.columns.frame_of_reference import Narrowed, can_narrow, narrow, unknown
+from crescando.engine.columns.runs import Runs
 from crescando.engine.columns.sequential_codes import Counted
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Gathering
@@ -266,6 +267,9 @@ class Segment(Stored):
             lane = self._coded(column_id, rows, values, valid)
         elif isinstance(lane, Narrowed):
             lane, values = self._narrowed(column_id, lane, values, valid)
+        elif isinstance(lane, Runs):
+            assert isinstance(rows, slice)
+            lane = lane.appended(self.n_rows, values, self.capacity)
         if isinstance(lane, Narrowed):
             numbers = self._written(lane.numbers, rows, values)
             lane = lane if numbers is lane.numbers else lane.of(numbers)
@@ -446,6 +450,7 @@ class Segment(Stored):
         kept = self.live_rows().nonzero()[0]
         moved = {column_id: lane[kept] for column_id, lane in self.data.items() if isinstance(lane, Counted)}
         for column_id, lane in self.data.items():
+            assert not isinstance(lane, Runs), "staged rows are not compacted"
             if isinstance(lane, Narrowed):
                 self.data[column_id] = lane.of(self._compacted(lane.numbers, kept, release))
             elif not isinstance(lane, Packed):

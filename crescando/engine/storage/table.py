@@ -16,6 +16,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Pool
+from crescando.engine.columns.runs import Runs
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Value, new_pool
 from crescando.engine.statement.partition import placing
@@ -82,6 +83,13 @@ class Hidden(Holding):
             part, row = columns[STAGED_PART].data, columns[STAGED_ROW].data
             begins = np.append(True, (part[1:] != part[:-1]) | (row[1:] >> 32 != row[:-1] >> 32))
             self.chunks.update(zip(part[begins].tolist(), (row[begins] >> 32).tolist(), strict=True))
+
+    def room(self, arc: int, n_rows: int) -> Segment:
+        """Return a segment with free rows; see `Holding.room`."""
+        segment = super().room(arc, n_rows)
+        if not segment.n_rows:
+            segment.data |= {STAGED_PART: Runs(0), STAGED_ROW: Runs(1)}
+        return segment
 
     def hang_over(self, other: Hidden) -> None:
         """Take over the arcs and segments of another one; see `Holding.hang_over`."""

@@ -1,0 +1,57 @@
+"""Run-length encoding for the columns that record where each staged row came from.
+
+The rows of a chunk share one partition and have consecutive ordinals, so a chunk is one run in both
+columns. Stored row by row, they can take several times as much memory as the rows themselves.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.columns.encoded import Lane, Packed
+from crescando.engine.columns.sort_keys import I64
+
+_ROWS_PER_RUN = 8
+"""A segment has at most one run per this many rows of capacity; beyond that it uses a plain array."""
+
+_NONE: I64 = np.zeros(0, np.int64)
+
+
+class Runs(Packed):
+    """An append-only int64 column without NULL, as runs in which each value exceeds the last by `step`."""
+
+    __slots__ = ("_bases", "_starts", "_step")
+
+    dtype = np.dtype(np.int64)
+
+    def __init__(self, step: int, starts: I64 = _NONE, bases: I64 = _NONE) -> None:
+        self._step = step
+        self._starts = starts
+        self._bases = bases
+        """Per run, the value of any of its rows minus ``step * row``."""
+
+    def appended(self, n_rows: int, values: I64, capacity: int) -> Lane:
+        """Return a lane with values after the first `n_rows`; this one is unchanged."""
+        stop = n_rows + len(values)
+        bases = values - self._step * np.arange(n_rows, stop)
+        is_first = not n_rows or bases[0] != self._bases[-1]
+        new = np.append(is_first, bases[1:] != bases[:-1]).nonzero()[0]
+        if len(self._starts) + len(new) <= capacity // _ROWS_PER_RUN:
+            return Runs(self._step, np.append(self._starts, n_rows + new), np.append(self._bases, bases[new]))
+        plain = np.empty(capacity, np.int64)
+        plain[:n_rows], plain[n_rows:stop] = self[:n_rows], values
+        return plain
+
+    def __getitem__(self, rows: NDArray[Any] | slice) -> I64:
+        """Return the values of some rows; a slice must have an end."""
+        at = np.arange(rows.start or 0, rows.stop) if isinstance(rows, slice) else rows.astype(np.int64)
+        values: I64 = self._bases[self._starts.searchsorted(at, "right") - 1]
+        values += self._step * at
+        return values
+
+    def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
+        """Return the arrays and their sizes; see `Packed.parts`."""
+        return [(array, array.nbytes) for array in (self._starts, self._bases)]
