@@ -18,6 +18,9 @@ CHUNK_BYTES_MAX = 16 << 20
 HOLDERS_MAX = 64
 """Processes that an order names."""
 
+RESTORE_JOB = "crescando restore"
+"""The prefix of the job names with which backups are restored."""
+
 
 class ChunkOrder(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
     """What is ordered of a chunk.

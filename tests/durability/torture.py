@@ -2,6 +2,8 @@
 
 Each transaction adds three rows to a table without a key and increments every counter. Each load adds
 `LOAD_ROWS` rows. So a lost, repeated or partial write shows in a count.
+
+Further parts check backups during DDL (`torture_backups`) and late or absent volumes (`torture_volumes`).
 """
 
 import argparse
@@ -24,6 +26,7 @@ from crescando.errors import CrescandoError
 from crescando.nodes.clusterfile import read_cluster_file
 from crescando.nodes.run_directory import FOLDER, find_running, is_alive
 from crescando.spec import ClusterSpec, Durability
+from tests.durability import torture_backups, torture_volumes
 from tests.durability.sample import stage
 from tests.nodes.clusters import PATIENCE_S, listens, until, write_cluster
 
@@ -133,9 +136,7 @@ class Site:
     """A cluster with ``data_dir`` under ``crescando up``."""
 
     def __init__(self, folder, replication=2, **counts):
-        path = write_cluster(
-            folder, more="[supervision]\nsuspicion_s = 20.0\n", **counts
-        ).path
+        path = write_cluster(folder, more="[supervision]\nsuspicion_s = 20.0\n", **counts).path
         lines = [x for x in path.read_text().splitlines() if not x.startswith("replication")]
         lines += ["[durability]", "checkpoint_s = 0.05"]
         path.write_text(
@@ -216,10 +217,26 @@ def kill_cluster(folder, kills, seed=1, routers=3):
         return {**seen, "acknowledged": verify(store, folder)}
 
 
+def backups_during_ddl(folder, backups, seed=1):
+    return torture_backups.run(folder, backups, seed, Site(folder, routers=1, storages=3, supers=1))
+
+
+def late_volumes(_folder, rounds, seed=1):
+    torture_volumes.run(rounds, seed)  # It prints its own figures.
+
+
+PARTS = {
+    "embedded": (kill_embedded, 100, "kills of an embedded store"),
+    "cluster": (kill_cluster, 20, "kills of a whole cluster"),
+    "backups": (backups_during_ddl, 300, "backups during DDL"),
+    "volumes": (late_volumes, 10, "restarts with a late volume or an absent host"),
+}
+
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--embedded", type=int, default=100)
-    parser.add_argument("--cluster", type=int, default=20)
+    for name, (_, count, what) in PARTS.items():
+        parser.add_argument(f"--{name}", type=int, default=count, metavar="N", help=f"{what} ({count})")
+    parser.add_argument("--only", nargs="+", choices=PARTS, default=PARTS, help="the parts to run (all)")
     parser.add_argument("--seed", type=int, default=1)
     parser.add_argument("--child", type=Path, help=argparse.SUPPRESS)
     parsed = parser.parse_args()
@@ -227,7 +244,8 @@ if __name__ == "__main__":
     if parsed.child:
         child(parsed.child, parsed.seed)
     else:
-        for run, kills in ((kill_embedded, parsed.embedded), (kill_cluster, parsed.cluster)):
-            if kills:
+        for name in parsed.only:
+            if count := getattr(parsed, name):
                 with tempfile.TemporaryDirectory() as scratch:
-                    print(run.__name__, run(Path(scratch), kills, parsed.seed), flush=True)
+                    if figures := PARTS[name][0](Path(scratch), count, parsed.seed):
+                        print(name, figures, flush=True)

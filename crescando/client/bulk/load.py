@@ -33,6 +33,7 @@ from crescando.errors import (
     InvariantError,
     LoadConflictError,
     LoadGoneError,
+    MemoryFullError,
     OperationError,
     RefusedError,
     RowsRejectedError,
@@ -342,7 +343,9 @@ class StagedPart:
         """What is cut and not sent: this one, then the others."""
         self._fault = ""
         """Why it cannot be finished any more."""
-        self._open: deque[tuple[int, Pending]] = deque()
+        self._open: deque[tuple[int, Request, Pending]] = deque()
+        self._is_refused = False
+        """Whether the last call reported a chunk that was refused for lack of memory."""
         self._open_bytes = 0
         self._digests: list[bytes] = []
         self._n_rows = 0
@@ -365,9 +368,9 @@ class StagedPart:
         ------
         UnknownColumnError, TypeMismatchError
             If the rows do not match the load's columns. None of them is staged.
-        DeadlineError
-            If earlier rows are not accepted in time. None of these rows is staged, so the call can be
-            repeated.
+        DeadlineError, MemoryFullError
+            If earlier rows are not accepted in time, or find no room. None of these rows is staged, so
+            the call can be repeated.
         RowsRejectedError
             If an earlier row violated a constraint. The part cannot be finished.
         LoadGoneError
@@ -377,6 +380,7 @@ class StagedPart:
         """
         self._check_open()
         self._keep_alive()
+        self._resend_refused()
         self._send_all(timeout_s)
         self._cut = self._chunks.add(rows, self._desk.backend.borders(), nan_is_null)
         self._send_some()
@@ -384,19 +388,20 @@ class StagedPart:
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
         """Flush buffered rows, wait until all are staged, and return the receipt.
 
-        If the call times out, it is safe to repeat: each row is staged once.
+        If the call times out or finds no room, it is safe to repeat: each row is staged once.
 
         Raises
         ------
         RowsRejectedError
             If a row violates a constraint. The part cannot be committed.
-        LoadGoneError, DeadlineError, OperationError
+        LoadGoneError, DeadlineError, MemoryFullError, OperationError
             As for `write`.
         """
         if self._receipt is not None:
             return self._receipt
         self._check_open()
         self._keep_alive()
+        self._resend_refused()
         self._send_all(timeout_s)
         self._cut = self._chunks.rest(self._desk.backend.borders())
         self._send_all(timeout_s)
@@ -458,7 +463,9 @@ class StagedPart:
             if self._next is None:
                 return True
             if self._open and self._open_bytes + len(self._next.payload) > OPEN_BYTES_MAX:
-                if not self._open[0][1].outcome.done():
+                first = self._open[0][2]
+                # An error waits for the next call, since `write` has already accepted its rows.
+                if not first.outcome.done() or first.exception() is not None:
                     return False
                 self._take_first(None)
             else:
@@ -488,22 +495,33 @@ class StagedPart:
             chunk.payload,
         )
         shape, pending = Shape(Kind.UPDATE, ticket.table_id, ticket.version), Pending()
-        self._desk.backend.submit(
-            Request(shape, (), chunk.ranges, load=staged, schema=self._chunks.schema), pending
-        )
+        request = Request(shape, (), chunk.ranges, load=staged, schema=self._chunks.schema)
+        self._desk.backend.submit(request, pending)
         self._digests.append(digest)
         self._n_rows += chunk.n_rows
-        self._open.append((len(chunk.payload), pending))
+        self._open.append((len(chunk.payload), request, pending))
         self._open_bytes += len(chunk.payload)
         self._next, self._fault = None, ""
 
+    def _resend_refused(self) -> None:
+        """Submit again the chunks that found no room; no replica has staged them."""
+        if not self._is_refused:
+            return
+        for index, (n_bytes, request, pending) in enumerate(tuple(self._open)):
+            if pending.outcome.done() and isinstance(pending.exception(), MemoryFullError):
+                self._fault, again = BROKEN_OFF, Pending()
+                self._desk.backend.submit(request, again)
+                self._open[index], self._fault = (n_bytes, request, again), ""
+        self._is_refused = False
+
     def _take_first(self, timeout_s: float | None) -> None:
         """Wait until what was sent first is staged."""
-        n_bytes, pending = self._open[0]
+        n_bytes, _, pending = self._open[0]
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
 
         def steps() -> Steps[WriteOutcome]:
             yield pending.outcome
+            self._is_refused = isinstance(pending.exception(), MemoryFullError)
             with _translated():
                 outcome: WriteOutcome = pending.result()
             return outcome

@@ -32,6 +32,7 @@ from crescando.errors import (
     ReadLostError,
     RefusedError,
     SnapshotExpiredError,
+    SpecError,
     StatementError,
     UnknownTableError,
 )
@@ -75,6 +76,9 @@ PAUSE_S = 0.05
 
 TORN_BYTES = 64 << 20
 """So much of one strip is kept until all of it has come; of a larger one rows are handed on before."""
+
+_DROPPED = "table was dropped"
+"""The start of the routers' refusal of a table id that no longer exists."""
 
 
 class Pinned:
@@ -184,24 +188,57 @@ def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | No
     deadline = _Deadline(desk, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
-    catalog = deadline.wait(desk.backend.refresh_catalog())
-    for name in tables:
-        if name not in catalog:
-            raise UnknownTableError(name, tuple(catalog))
-    ids = tuple(catalog[name].id for name in dict.fromkeys(tables))
+    return _pin(desk, tables, lease_s, deadline)
+
+
+def pin_all(desk: Desk) -> Pinned:
+    """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
+    desk.check_usable()
+    return _pin(desk, None, LEASE_S_DEFAULT, _Deadline(desk, None, "the request to pin all tables"))
+
+
+def _pin(desk: Desk, names: Sequence[str] | None, lease_s: float, deadline: _Deadline) -> Pinned:
+    """Pin some tables, or all. A pin names table ids, so it is repeated if concurrent DDL outdates them."""
+    while True:
+        catalog = deadline.wait(desk.backend.refresh_catalog())
+        if names is None and not catalog:
+            raise SpecError("the store has no tables; check that it is the intended one")
+        for name in names or ():
+            if name not in catalog:
+                raise UnknownTableError(name, tuple(catalog))
+        ids = tuple(catalog[name].id for name in dict.fromkeys(names or catalog))
+        try:
+            pinned = _try_pin(desk, ids, lease_s, deadline, is_all=names is None)
+        except RefusedError as error:
+            if not error.reason.startswith(_DROPPED):
+                raise
+            pinned = None
+        if pinned is not None:
+            return pinned
+        if not deadline.left_s():
+            raise DeadlineError("tables were created or dropped during every attempt to pin them; try again")
+
+
+def _try_pin(
+    desk: Desk, ids: tuple[int, ...], lease_s: float, deadline: _Deadline, *, is_all: bool
+) -> Pinned | None:
+    """Order one pin; return None if it was to hold all tables and one was created before it."""
     ordered = desk.backend.pin(ids, lease_s)
+    pinned = None
     try:
         pin_id = deadline.wait(ordered)
         asked: set[ProcessId] = set()
         holdings = _gather(desk, pin_id, ids, asked, deadline)
         position, arcs = _united(holdings)
-        schemas = holdings[arcs[0].owners[0]].tables
-        ticket = PinTicket(pin_id, position, schemas, tuple(sorted(asked)), lease_s)
-        return Pinned(desk, ticket, {table: _united(_storing(holdings, table))[1] for table in ids})
-    except BaseException:
-        # Whoever has it, or will have it, lets go of it, or its lease will.
-        ordered.add_done_callback(lambda ordered: _release(desk, ordered))
-        raise
+        holding = holdings[arcs[0].owners[0]]
+        if not (is_all and holding.n_unpinned):
+            ticket = PinTicket(pin_id, position, holding.tables, tuple(sorted(asked)), lease_s)
+            pinned = Pinned(desk, ticket, {table: _united(_storing(holdings, table))[1] for table in ids})
+    finally:
+        if pinned is None:
+            # The lease ends the pin on any process that the release does not reach.
+            ordered.add_done_callback(lambda ordered: _release(desk, ordered))
+    return pinned
 
 
 def _release(desk: Desk, ordered: Future[PinId]) -> None:

@@ -316,7 +316,8 @@ class Storage:
     def _apply_backpressure(self, now_s: float) -> None:
         """Report a changed headroom, and withhold confirmations while too much work is queued."""
         queued_bytes = self.n_bytes_queued
-        headroom = self.memory.headroom(queued_bytes)
+        is_restoring = self.memory.is_full and self.staging.is_restoring
+        headroom = self.memory.headroom(queued_bytes, is_restoring=is_restoring)
         if headroom != self._headroom and self.following.is_joined:
             self._headroom = headroom
             self._submit(ReportHeadroom(headroom))

@@ -66,6 +66,8 @@ class _Pin:
         How long its lease was when it was given last.
     absent : tuple of int
         The pinned tables that this process does not store.
+    n_unpinned : int
+        The number of other tables in the catalog.
     holding : Holding or None
         None until it is taken.
     waiting : list of (ProcessId, int, PinQuestion)
@@ -75,6 +77,7 @@ class _Pin:
     until_s: float
     lease_s: float
     absent: tuple[int, ...]
+    n_unpinned: int
     holding: Holding | None = None
     waiting: list[tuple[ProcessId, int, PinQuestion]] = field(default_factory=list)
 
@@ -138,7 +141,8 @@ class Pins:
             )
             return
         absent = tuple(table for table in body.tables if not config.stores(self.me, table))
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent)
+        n_unpinned = len({table.id for table in config.tables}.difference(body.tables))
+        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, n_unpinned)
         owned = config.owned_arcs(self.me)
         self._put(TakePin(pin, body.tables, owned, at, self._limits.pinned_bytes), at)
 
@@ -302,7 +306,7 @@ class Pins:
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        known.holding = msgspec.structs.replace(taken, absent=known.absent)
+        known.holding = msgspec.structs.replace(taken, absent=known.absent, n_unpinned=known.n_unpinned)
         waiting, known.waiting = known.waiting, []
         for peer, request, question in waiting:
             self.on_message(peer, AskPinned(request, question), now_s)

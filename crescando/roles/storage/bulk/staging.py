@@ -36,6 +36,7 @@ from crescando.errors import LOAD_GONE
 from crescando.process import earliest
 from crescando.protocol.loads import (
     CHUNK_BYTES_MAX,
+    RESTORE_JOB,
     AskStaged,
     Bring,
     Brought,
@@ -192,6 +193,11 @@ class Staging:
     def n_lacking(self) -> int:
         """How many chunks are ordered and not here."""
         return len(self._lacking)
+
+    @property
+    def is_restoring(self) -> bool:
+        """Whether an open load is restoring a backup."""
+        return any(load.job.startswith(RESTORE_JOB) for load in self._loads.open)
 
     # Sessions.
 

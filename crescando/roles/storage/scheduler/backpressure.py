@@ -95,10 +95,13 @@ class Memory:
         """Whether the process is above its watermark."""
         return self.n_bytes > self.watermark * self.limit_bytes
 
-    def headroom(self, queued_bytes: int) -> int | None:
-        """Return the size of the largest growing write to accept; None for any size."""
+    def headroom(self, queued_bytes: int, *, is_restoring: bool = False) -> int | None:
+        """Return the size of the largest growing write to accept; None for any size.
+
+        A restore may use the memory above the watermark, since the store that was backed up could.
+        """
         free = self.limit_bytes - self.n_bytes
-        if self.is_full or queued_bytes > free:
+        if (self.is_full and not is_restoring) or queued_bytes > free:
             return 0
         # Rounded down to a power of two, so that reports are rare.
         return None if free >= REQUEST_BYTES_MAX else (1 << free.bit_length()) >> 1
