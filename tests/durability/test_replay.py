@@ -1,0 +1,72 @@
+"""Replay combines only log records whose cost is bounded, and merges logs without losing an entry."""
+
+import numpy as np
+import pytest
+
+import crescando
+from crescando.durability import replay
+from crescando.durability.convert import REPLAYER, schemas_of
+from crescando.durability.disk import LocalDisk
+from crescando.durability.log import LogReader
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.statement.load_steps import LoadStep, Stage
+from crescando.engine.statement.shape import Column, Kind, Operation, Shape
+from crescando.schema import DataType
+from crescando.types import FULL_RING
+
+
+def logged(path, work):
+    """Return the records that some work adds to the log of a store with one table."""
+    with crescando.open(path) as store:
+        store.sql("CREATE TABLE t (k BIGINT PRIMARY KEY, n BIGINT, s TEXT)")
+        work(store)
+        (log,) = path.rglob("log-*")
+        return list(LogReader(LocalDisk(path), str(log.parent.relative_to(path)), 1))
+
+
+@pytest.mark.parametrize(
+    ("statement", "size", "sizes"),
+    [
+        ("UPDATE t SET s = ? WHERE k = 1", 10, [6]),
+        ("INSERT INTO t (k, s) VALUES (1, ?) ON CONFLICT (k) DO UPDATE SET s = excluded.s", 10, [6]),
+        ("UPDATE t SET s = ? WHERE k = 1", replay.BATCH_BYTES // 2, [2, 2, 2]),
+        ("UPDATE t SET s = s || ? WHERE k = 1", 10, [1] * 6),
+        ("UPDATE t SET s = ?", 10, [1] * 6),
+        ("DELETE FROM t WHERE s = ?", 10, [1] * 6),
+    ],
+)
+def test_only_small_writes_share_a_batch_across_records(tmp_path, statement, size, sizes):
+    records = logged(tmp_path, lambda store: [store.sql(statement, ("x" * size,)) for _ in range(6)])
+    steps = replay.batches(replay.entries_of(records), {})
+    assert [len(step) for step in steps if isinstance(step, list)] == sizes
+
+
+def write(position, step=-1):
+    return Operation(position, REPLAYER, position, Shape(Kind.DELETE, 0, 0), (), (), step)
+
+
+def test_transaction_stays_in_one_batch():
+    entries = [write(1), write(2, 0), None, write(2, 1), None, write(3), None]
+    assert [[x.position for x in batch] for batch in replay.batches(entries, {})] == [[1, 2, 2], [3]]
+
+
+def test_merged_logs_have_each_entry_once():
+    chunk, other = (LoadStep(at, REPLAYER, -1, (), Stage("load", 0, 0, at, ())) for at in (2, 3))
+    first = [write(1), None, other, write(4, 0), None, write(5), None, chunk, None, write(7), None]
+    second = [write(1), write(4, 1), None, write(6), None, chunk, other, None, write(7), None]
+    merged = [x for x in replay.interleaved([first, second]) if x is not None]
+    assert merged == [write(1), other, write(4, 0), write(4, 1), write(5), chunk, write(6), write(7)]
+
+
+def test_deleted_rows_of_idle_tables_are_freed(tmp_path):
+    ((change,),) = (record.entries for record in logged(tmp_path, lambda _: None))
+    (schema,) = schemas_of(change.state).values()
+    engine, keys = ScanEngine(), np.random.default_rng(0).permutation(1 << 16) << 40
+    rows = (Column(DataType.INT64, keys), Column(DataType.INT64, keys))
+    engine.set_arcs((FULL_RING,))
+    for table in replay.reclaiming(engine, range(16)):
+        engine.create_table(type(schema)(schema.name, schema.columns, "k", ("k",), id=table))
+        engine.execute([Operation(1, REPLAYER, 1, Shape(Kind.INSERT, table, 0, columns=(0, 1)), rows, ())])
+        engine.execute([Operation(2, REPLAYER, 2, Shape(Kind.DELETE, table, 0), (), ())])
+        assert engine.statistics()["bytes"] < 2 * replay.RECLAIM_BYTES
+    assert engine.statistics()["dirty_rows"] == 16 * len(keys)
