@@ -79,7 +79,9 @@ class Hosts:
     def connect(self):
         routers = [x.address for x in self.file.seats if x.role == "router" and x.node in self.running]
         url, certificates = f"crescando://{','.join(routers)}", self.file.certificates
-        return crescando.connect(url, tls=certificates, connect_s=PATIENCE_S, timeout_s=PATIENCE_S)
+        return crescando.connect(
+            url, tls=certificates, client="admin", connect_s=PATIENCE_S, timeout_s=PATIENCE_S
+        )
 
     def health(self):
         return look(self.file, client_credentials(self.file.certificates, "admin"))
