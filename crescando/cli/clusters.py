@@ -251,15 +251,14 @@ def _report_ready(line: str) -> None:
 
 def _detached(file: ClusterFile, timeout_s: float) -> int:
     """Start a launcher of its own session, and return when it is ready."""
+    from crescando.nodes.launcher import launcher_command
     from crescando.nodes.run_directory import FOLDER, find_running, make_folder
-    from crescando.runtime.children import python_command
 
     folder = make_folder(FOLDER, file.name)
     # At its end, wherever that is: it may be cut.
     with (folder / "launcher.log").open("a+b") as log:
         log.truncate(0)
-        command = python_command("crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s))
-        command += [f"--without={node}" for node in file.without]
+        command = launcher_command(file, timeout_s)
         launcher = subprocess.Popen(  # Our own module.
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
         )

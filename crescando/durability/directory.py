@@ -19,7 +19,8 @@ from msgspec.structs import replace
 
 from crescando.durability.checkpoint import MANIFEST, read_manifest
 from crescando.durability.disk import DRAFT, Disk, LocalDisk, Source, damaged, make_directory, unwritable
-from crescando.durability.format import MARKER, VERSION, Marker
+from crescando.durability.format import MARKER as MARKER
+from crescando.durability.format import VERSION, Marker
 from crescando.durability.journal import DiskJournal
 from crescando.durability.log import segment_path, segments
 from crescando.durability.recovery import Recovery, generation_path

@@ -334,6 +334,12 @@ class Launcher:
                     stream.close()
 
 
+def launcher_command(file: ClusterFile, timeout_s: float) -> list[str]:
+    """Return the command that runs a cluster's launcher in the foreground."""
+    without = [f"--without={node}" for node in file.without]
+    return python_command("crescando", "up", "-f", str(file.path), "--timeout", str(timeout_s), *without)
+
+
 def _ending() -> tuple[int, ...]:
     """Give the signals that end a cluster; not the end of a terminal that it is to outlive (nohup)."""
     outlives = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
