@@ -275,7 +275,10 @@ class Pool:
         if in_groups != (self._offsets.dtype == np.uint8):
             self._regroup(in_groups)
         if in_groups:
-            self._offsets = with_room(self._offsets, group_bytes(first), group_bytes(n))
+            grown = with_room(self._offsets, group_bytes(first), group_bytes(n))
+            # The NumPy kernels reshape the array into groups, so spare capacity must be whole groups too.
+            n_extra = len(grown) % GROUP_BYTES
+            self._offsets = grown[:-n_extra] if n_extra else grown
             return begin
         if end >= NARROW_BYTES:
             self._offsets = self._offsets.astype(np.int64, copy=False)

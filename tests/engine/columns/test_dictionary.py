@@ -144,6 +144,15 @@ def test_a_pool_begins_with_no_text_of_another_kind() -> None:
             pool.begin_with(Texts.of([text]))
 
 
+def test_grouped_offsets_may_grow_by_any_number_of_bytes(monkeypatch):
+    monkeypatch.setattr("crescando.engine.columns.pages._SPARE_BYTES", 100_003)
+    pool, n = Pool(), 2 * dictionary.DECODED_MAX + 20_000
+    with using("numpy"):
+        for start in range(0, 3 * n, n):
+            pool.intern_texts(Texts.of([str(each) for each in range(start, start + n)]))
+        assert pool.find(str(3 * n - 1)) == len(pool) - 1 == 3 * n
+
+
 def test_hashes_never_change() -> None:
     texts = Texts.of(["", "a", "a\0", "12345678", "123456789", "\U0001d11e"])
     found = plain.hash_slices(texts.heap, texts.starts, texts.lengths, np.uint64(7))
