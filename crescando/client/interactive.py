@@ -49,7 +49,8 @@ class SerializableTransaction:
         if self._executor is None:
             from crescando.client.sql.executor import Executor
 
-            self._executor = Executor(self._desk)
+            with self._desk.lock:
+                self._executor = self._executor or Executor(self._desk)
         return self._executor
 
     def commit(self) -> int | None:

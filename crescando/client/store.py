@@ -7,11 +7,13 @@ depend on how a cluster is built.
 
 from __future__ import annotations
 
-import asyncio
 import inspect
 import threading
 import time
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self, TypeVar
@@ -36,6 +38,7 @@ from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ControlHandle, TransactionHandle, WriteHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.serializable.desk import TransactionDesk
@@ -43,7 +46,7 @@ from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
 from crescando.client.transaction import Transaction
 from crescando.engine.statement.partitioner import with_fingerprint
-from crescando.errors import SpecError, StatementError, UnknownTableError
+from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import Choice
 from crescando.schema import Partition, TableSchema
@@ -79,6 +82,7 @@ class Session:
         backend.timeout_s = self._desk.timeout_s
         self.name = name
         self._executor: Executor | None = None
+        self._on_close: Callable[[], None] | None = None
 
     # SQL.
     def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
@@ -637,6 +641,31 @@ class Session:
         if self._desk.refuse_new_work():
             self._desk.backend.close(max(0.0, end - time.monotonic()))
             self._desk.unread.close()
+            if self._on_close is not None:
+                self._on_close()
+
+    def _finish_writes(self, stall_s: float) -> None:
+        """Wait for the writes submitted so far, unless none of them completes for `stall_s` seconds."""
+        desk = self._desk
+        if desk.is_closed or desk.is_forked:
+            return
+        if self._executor is not None:
+            self._executor.wait_for_queue(None)
+        listed: Future[list[Callable[[], bool]]] = Future()
+
+        def list_writes() -> None:
+            changes = [each.done for each in desk.backend.catalog_changes.copy()]
+            listed.set_result([*changes, *(each.is_done for each in desk.unread.in_flight())])
+
+        with suppress(ClosedError, TimeoutError):
+            desk.backend.hurry()
+            desk.backend.call_later(0.0, list_writes)
+            for is_done in listed.result(stall_s):
+                end_s = time.monotonic() + stall_s
+                while not is_done():
+                    if time.monotonic() > end_s:
+                        return
+                    time.sleep(0.005)
 
     @property
     def is_closed(self) -> bool:
@@ -657,7 +686,7 @@ class Session:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        await asyncio.to_thread(self.close)
+        await in_thread(self.close)
 
     def __repr__(self) -> str:
         state = "closed" if self.is_closed else f"{self.in_flight()} in flight"
@@ -725,7 +754,19 @@ class Store(Session, Generic[C]):
             if found is None or found.is_closed:
                 seconds = checked_timeout(timeout_s, self._desk.timeout_s)
                 found = self._sessions[name] = Session(self._connect(name), name, seconds)
+                found._on_close = partial(self._forget, name, found)
             return found
+
+    def _forget(self, name: str, session: Session) -> None:
+        session._on_close = None
+        with self._making:
+            if self._sessions.get(name) is session:
+                del self._sessions[name]
+
+    def _finish_writes(self, stall_s: float) -> None:
+        super()._finish_writes(stall_s)
+        for session in self._sessions.copy().values():
+            session._finish_writes(stall_s)
 
     def serve(self, address: str = "127.0.0.1:0", *, tls: Path | str) -> str:
         """Accept network clients on this embedded store until it is closed.

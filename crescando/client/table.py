@@ -40,6 +40,7 @@ from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle, ReadHandle, WriteHandle
 from crescando.client.execution.inserts import submit_rows
 from crescando.client.execution.merge import count_answer, groups_answer, rows_answer
+from crescando.client.execution.params import detached
 from crescando.client.expressions.expression import data_type
 from crescando.client.feeds.feed import Feed
 from crescando.client.prepared import (
@@ -512,7 +513,7 @@ class Table:
         ...         next(feed).is_snapshot, next(feed).upserts.rows()
         (True, [(2, 0)])
         """
-        build, values = builder(_select, where, None, None, None, 0, None, "sequential"), copied(params)
+        build, values = builder(_select, where, None, None, None, 0, None, "sequential"), detached(params)
         statement = self._prepare(build)
 
         def bind(schema: TableSchema) -> Request:

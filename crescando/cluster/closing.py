@@ -3,11 +3,14 @@
 from __future__ import annotations
 
 import atexit
+import sys
 from collections.abc import Callable
-from functools import partial
 from typing import Protocol, TypeVar
 
 from crescando.client.store import Store
+
+STALL_S = 300.0
+"""An exit gives up on pending writes if none of them completes, or fails, for this long."""
 
 
 class Ended(Protocol):
@@ -20,10 +23,29 @@ E = TypeVar("E", bound=Ended)
 
 
 def close_at_exit(store: Store[E]) -> None:
-    """End a store that its user forgot, within a second, without a word."""
+    """When the program ends, finish the store's pending writes and close it."""
+
+    def finish() -> None:
+        store._finish_writes(STALL_S)
 
     def close() -> None:
-        store.close(0.5)
+        try:
+            finish()
+        finally:
+            store.close(0.5)
 
     atexit.register(close)
-    store.cluster.on_shutdown = partial(atexit.unregister, close)
+    finalizer = None
+    # A forked child of multiprocessing skips exit handlers. Its finalizers run before its threads have
+    # ended, so the store stays open.
+    if (module := sys.modules.get("multiprocessing")) and module.parent_process() is not None:
+        from multiprocessing.util import Finalize
+
+        finalizer = Finalize(None, finish, exitpriority=0)
+
+    def forget() -> None:
+        atexit.unregister(close)
+        if finalizer is not None:
+            finalizer.cancel()
+
+    store.cluster.on_shutdown = forget

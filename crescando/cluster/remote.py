@@ -22,6 +22,7 @@ from crescando.administration.replicas import READ_REPLICA_S, live_replicas, rea
 from crescando.administration.status import ProcessStatus
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
+from crescando.client.futures.workers import in_thread
 from crescando.client.store import Store
 from crescando.cluster.closing import close_at_exit
 from crescando.composition.backend import LoopBackend
@@ -562,7 +563,7 @@ async def connect_async(
     opening = partial(
         connect, url, tls=tls, client=client, transport=transport, connect_s=connect_s, timeout_s=timeout_s
     )
-    return await asyncio.to_thread(opening)
+    return await in_thread(opening)
 
 
 def parse_url(url: str) -> tuple[tuple[str, int], ...]:

@@ -103,6 +103,7 @@ class LoopBackend:
         self.read_refusal = ""
         """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
         self.on_change: dict[int, Callable[[], None]] = {}
+        self.catalog_changes: set[Future[Any]] = set()
         self._ended = ended
         self._loop = loop
         self._transport = transport
@@ -300,6 +301,8 @@ class LoopBackend:
 
         # Behind what this thread has submitted before.
         self._in_loop(start, done)
+        self.catalog_changes.add(done)
+        done.add_done_callback(self.catalog_changes.discard)
 
     def _ask_catalog(self, done: Future[Any], check: Check[Mapping[str, TableSchema]]) -> None:
         """Ask until the catalog shows what it must."""

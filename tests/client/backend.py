@@ -69,6 +69,7 @@ class EngineBackend:
         self.heard: dict[str, TableSchema] = {}
         self.n_batches = 0
         self.n_closed = 0
+        self.catalog_changes = set()
         self.is_held = False
         self.changed_is_stable = True
         self.fail_next: deque[Exception | None] = deque()

@@ -41,6 +41,9 @@ class Backend(Protocol):
     """
 
     timeout_s: float
+
+    catalog_changes: set[Future[Any]]
+    """The requests to create, alter or drop a table that have not completed."""
     """How long unsent work waits for a lost connection."""
 
     on_change: dict[int, Callable[[], None]]

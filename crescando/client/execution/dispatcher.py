@@ -29,6 +29,7 @@ from typing import Any, Protocol, TypeVar
 
 from crescando.client.execution.backend import Backend, Flight
 from crescando.client.execution.merge import Finish, Resent
+from crescando.client.execution.together import Together
 from crescando.client.execution.unread import UnreadWrites
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import Promise
@@ -266,6 +267,11 @@ class Desk:
         self.backend.submit(request, sent)
         return sent
 
+    def send_together(self, requests: Sequence[Request]) -> Any:
+        """Return the flight of reads that see one state; see `handles.read_together`."""
+        self.check_usable()
+        return Together(self.backend, requests)
+
     def hand_out(self, handle: V) -> V:
         """Return a handle to the caller; a transaction also records it."""
         return handle
@@ -284,10 +290,7 @@ class Desk:
         """Called before a table is created (None), altered or dropped; a transaction may refuse."""
 
     def fetch_tables(self, fetch: Any) -> Any:
-        """Run a query's `sql.analytic.extracts.Fetch`: read several tables in one consistent state.
-
-        A desk whose ordinary reads already see one state returns ``fetch.by_reads(self)`` instead.
-        """
+        """Run a query's `sql.analytic.extracts.Fetch`: read several tables in one consistent state."""
         return fetch.at_one_position(self)
 
 

@@ -6,6 +6,7 @@ is *stable* once every live replica has received it, and has a *result* once exe
 
 from __future__ import annotations
 
+import asyncio
 import copy
 import time
 from collections.abc import Callable, Generator, Iterable, Sequence
@@ -29,7 +30,7 @@ from crescando.errors import (
     RowsRejectedError,
     StatementError,
 )
-from crescando.protocol.requests import ReadOutcome, WriteOutcome
+from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.schema import TableSchema
 
 T = TypeVar("T")
@@ -88,7 +89,14 @@ class _Handle(Generic[T]):
         """Like `result`, but awaitable."""
         self._desk.check_process()
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
-        return await Awaited(wait_async(self._steps(), seconds, what=self._name))
+        try:
+            return await Awaited(wait_async(self._steps(), seconds, what=self._name))
+        except asyncio.CancelledError:
+            self._abandon()
+            raise
+
+    def _abandon(self) -> None:
+        """Stop what has not been sent, because the caller was told that the statement is cancelled."""
 
     def __await__(self) -> Generator[Any, None, T]:
         return self.wait().__await__()
@@ -220,6 +228,12 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return self._flight.is_done()
 
 
+def read_together(desk: Desk, requests: Sequence[Request]) -> ReadHandle[list[ReadOutcome]]:
+    """Return the handle of reads that see one state. It raises `TableChangedError` instead of rebinding."""
+    finish: Any = list
+    return ReadHandle(desk.home, finish, desk.send_together(requests))
+
+
 class _Durable(_Handle[T]):
     """Waiting for stability, for whatever `_stable_steps` of the subclass waits for."""
 
@@ -318,7 +332,17 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
             return None
 
     def cancel(self) -> None:
-        """Do nothing: a submitted write cannot be cancelled."""
+        """Withdraw a transaction's write that has not run yet. Any other write cannot be cancelled."""
+        self._withdraw(is_abandoned=False)
+
+    def _abandon(self) -> None:
+        self._withdraw(is_abandoned=True)
+
+    def _withdraw(self, *, is_abandoned: bool) -> None:
+        # The flights of a transaction's write belong to one statement. SQL may have wrapped them.
+        for each in self._flights[:1]:
+            if withdraw := getattr(getattr(each, "flight", each), "withdraw", None):
+                withdraw(is_abandoned=is_abandoned)
 
     def _result_steps(self) -> Steps[WriteResult]:
         outcomes: list[WriteOutcome] = yield from _all_parts(each.outcome_steps() for each in self._flights)

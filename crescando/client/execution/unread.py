@@ -54,6 +54,12 @@ class UnreadWrites:
         else:
             _report(table, _rejections(outcomes))
 
+    def in_flight(self) -> list[Flight]:
+        """Return the operations that have not completed; called in the store's thread, like `_poll`."""
+        writes = [*self.held.copy().values(), *self._discarded.copy()]
+        # The writes of a batch that is still open have no number, and may never be sent.
+        return [x for _, operations in writes for x in operations if x.number and not x.is_done()]
+
     def close(self) -> None:
         """Log every remaining failure; called after the session has drained."""
         for key in list(self.held):

@@ -107,7 +107,7 @@ class Feed:
                 own.is_wanted = True
             if needs_snapshot:
                 self._tap.wake()
-            yield waiter
+            yield from own.wait(waiter)
 
     def _started(self) -> Steps[Self]:
         own = self._own
@@ -119,7 +119,7 @@ class Feed:
                     if own.error is not None:
                         raise own.error
                     waiter = own.waiter()
-                yield waiter
+                yield from own.wait(waiter)
         except GeneratorExit:
             own.is_closed = True
             raise

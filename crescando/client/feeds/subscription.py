@@ -5,7 +5,8 @@ from __future__ import annotations
 import threading
 from collections import Counter, deque
 from collections.abc import Callable
-from dataclasses import dataclass
+from contextlib import suppress
+from dataclasses import dataclass, field
 from hashlib import blake2b
 
 import msgspec
@@ -14,11 +15,13 @@ import numpy as np
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take, unite
 from crescando.client.futures.promise import Promise
+from crescando.client.futures.waiting import Steps
 from crescando.engine.changes import key_numbers
 from crescando.engine.columns.sort_keys import I64
+from crescando.engine.statement.shape import Column
 from crescando.errors import StatementError
 from crescando.protocol.requests import Piece, Request
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
 BUFFER_BYTES = 64 << 20
@@ -96,7 +99,8 @@ class Subscription:
     _deltas: deque[Delta] | None = None
     _n_bytes: int = 0
     _token: str | None = None
-    _waiter: Promise[None] | None = None
+    _is_awaited: bool = False
+    _waiters: set[Promise[None]] = field(default_factory=set)
 
     @property
     def schema(self) -> TableSchema:
@@ -158,28 +162,37 @@ class Subscription:
             and (len(deltas) > MERGE_AT or self._n_bytes > BUFFER_BYTES)
         ):
             self._merge()
-        if self._n_bytes > BUFFER_BYTES and self._waiter is None:
+        if self._n_bytes > BUFFER_BYTES and not self._is_awaited:
             self._first = self._deltas = None
             self.lose()
 
     def lose(self) -> None:
         """Continue with a snapshot, once the application has read what is queued."""
-        self.lease, self.is_wanted = b"", self._waiter is not None or not self.is_started
+        self.lease, self.is_wanted = b"", self._is_awaited or not self.is_started
 
     def woken(self) -> list[Promise[None]]:
-        """Return the waiter, if any, which the caller must `tell`."""
-        waiter, self._waiter = self._waiter, None
-        if waiter is None:
-            return []
-        waiter.keep(None)
-        return [waiter]
+        """Return the waiters, which the caller must `tell`."""
+        waiters, self._is_awaited = [], False
+        with suppress(KeyError):
+            while True:
+                waiters.append(self._waiters.pop())
+                waiters[-1].keep(None)
+        return waiters
 
     # The application's side; it holds the lock.
 
     def waiter(self) -> Promise[None]:
         """Return a promise that is kept at the next batch, error or close."""
-        self._waiter = self._waiter or Promise()
-        return self._waiter
+        self._is_awaited = True
+        self._waiters.add(waiter := Promise())
+        return waiter
+
+    def wait(self, waiter: Promise[None]) -> Steps[None]:
+        """Wait without the lock, and forget the waiter if the wait ends early."""
+        try:
+            yield waiter
+        finally:
+            self._waiters.discard(waiter)  # This can run in a finalizer, which must take no lock.
 
     def pop(self) -> ChangeBatch | None:
         """Return the next batch, if there is one."""
@@ -251,10 +264,18 @@ class Subscription:
         )
 
 
+def _as_stored(column: Column) -> Column:
+    """Return floats as their bits, because 0.0 and -0.0 compare equal but are different values."""
+    if not column.type.is_float:
+        return column
+    return Column(DataType.INT64, column.values.astype(np.float64).view(np.int64), column.valid)
+
+
 def _cancelled(upserts: Piece, removed: Piece) -> list[Piece]:
     """Drop the keyless rows that one write both adds and removes, so that their order does not matter."""
     pieces = upserts, removed
-    rows = key_numbers(list(map(unite, zip(upserts.columns, removed.columns, strict=True)))).tolist()
+    columns = map(unite, zip(upserts.columns, removed.columns, strict=True))
+    rows = key_numbers(list(map(_as_stored, columns))).tolist()
     sides = rows[: len(upserts)], rows[len(upserts) :]
     found = []
     for piece, own, other in zip(pieces, sides, sides[::-1], strict=True):

@@ -1,5 +1,5 @@
 """Blocking and asyncio waits.
 
 Entry point: `waiting.wait`.
-Reading order: promise, pending, waiting, eventloop.
+Reading order: promise, pending, waiting, eventloop, workers.
 """

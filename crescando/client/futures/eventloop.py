@@ -20,6 +20,9 @@ import msgspec
 
 from crescando.client.futures.promise import Waitable
 
+IDLE_TIMERS_MAX = 8
+"""Up to this many timers outlive their waits, so that the usual timeouts need no new timer for each wait."""
+
 
 class LoopWaits:
     """What the tasks of one event loop wait for; for that loop's thread but for `wake`."""
@@ -30,6 +33,7 @@ class LoopWaits:
         self._awake: deque[asyncio.Future[bool]] = deque()
         self._is_called = False
         self._by_timeout: dict[float, dict[asyncio.Future[bool], float]] = {}
+        self._timers: dict[float, asyncio.TimerHandle] = {}
 
     def begin(self, promise: Waitable, timeout_s: float) -> asyncio.Future[bool]:
         """Begin to wait for so long; to be yielded from by what is awaited, and then ended in any case.
@@ -49,7 +53,7 @@ class LoopWaits:
         waiting = self._by_timeout.get(timeout_s)
         if waiting is None:
             waiting = self._by_timeout[timeout_s] = {}
-            self._loop.call_later(timeout_s, self._expire, timeout_s)
+            self._timers[timeout_s] = self._loop.call_later(timeout_s, self._expire, timeout_s)
         waiting[waiter] = self._now_s() + timeout_s
         promise.add_done_callback(Waker(self, waiter))
         return waiter
@@ -59,6 +63,9 @@ class LoopWaits:
         waiting = self._by_timeout.get(timeout_s)
         if waiting is not None:
             waiting.pop(waiter, None)
+            if not waiting and len(self._timers) > IDLE_TIMERS_MAX:
+                del self._by_timeout[timeout_s]
+                self._timers.pop(timeout_s).cancel()
 
     def wake(self, waiters: Iterable[asyncio.Future[bool]]) -> None:
         """Have tasks go on; called in whatever thread knows that they may."""
@@ -83,11 +90,11 @@ class LoopWaits:
         waiting, now_s = self._by_timeout[timeout_s], self._now_s()
         for waiter, end_s in waiting.items():
             if end_s > now_s:
-                self._loop.call_at(end_s, self._expire, timeout_s)
+                self._timers[timeout_s] = self._loop.call_at(end_s, self._expire, timeout_s)
                 return
             if not waiter.done():
                 waiter.set_result(False)
-        del self._by_timeout[timeout_s]
+        del self._by_timeout[timeout_s], self._timers[timeout_s]
 
 
 class Waker(msgspec.Struct, gc=False, eq=False):

@@ -82,6 +82,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], No
 
 def block(promise: Waitable, timeout_s: float) -> bool:
     """Block until a promise is done; False if the time is over first."""
+    if not timeout_s:  # A callback would remain for every poll until the promise is done.
+        return promise.done()
     gate = Lock()
     gate.acquire()
     promise.add_done_callback(lambda _: gate.release())

@@ -6,9 +6,10 @@ from collections.abc import Callable, Sequence
 from itertools import chain
 
 from crescando.client.binder.sizes import bytes_of_all
+from crescando.client.execution.together import are_consecutive
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.overlay import Overlay
-from crescando.client.serializable.reads import TRIES, Read, Sender, are_consecutive, digest_of
+from crescando.client.serializable.reads import TRIES, Read, Sender, digest_of
 from crescando.engine.expressions.row_hash import WORD
 from crescando.engine.statement.shape import STEPS_MAX
 from crescando.errors import (

@@ -19,6 +19,7 @@ from crescando.client.execution.backend import Flight
 from crescando.client.execution.dispatcher import Desk, Source
 from crescando.client.execution.handles import ReadHandle, WriteHandle
 from crescando.client.execution.merge import Resent
+from crescando.client.execution.together import TableChangedError
 from crescando.client.futures.promise import Waitable
 from crescando.client.futures.waiting import Steps, wait
 from crescando.client.serializable.commit import commit, validate
@@ -43,6 +44,8 @@ from crescando.schema import TableSchema
 V = TypeVar("V")
 
 _ALTERED = "a table that the transaction uses was altered or dropped; run the transaction again"
+
+_TOO_LATE = "a write of the transaction completed while it was being cancelled; roll back and run it again"
 
 _RECOVERABLE = StatementError, ReadFailedError, RowsRejectedError, TransactionTooLargeError
 """Errors after which the transaction continues without the statement."""
@@ -77,7 +80,10 @@ class _Flight:
         return True
 
     def cancel(self) -> None:
-        """Do nothing; later statements may depend on the read, and a rollback cancels it."""
+        self._desk.withdraw(self._statement, is_abandoned=False)
+
+    def withdraw(self, *, is_abandoned: bool) -> None:
+        self._desk.withdraw(self._statement, is_abandoned=is_abandoned)
 
     def taken(self) -> Any:
         outcomes = self._statement.outcomes
@@ -172,7 +178,7 @@ class TransactionDesk(Desk):
         if isinstance(handle, WriteHandle):
             handle._mark_read()  # The commit raises unread errors, so the session need not log them.
         elif not isinstance(handle, ReadHandle):
-            self._deferred.append(handle)
+            self._deferred = [*(each for each in self._deferred if not each._is_read), handle]
         return handle
 
     # Statements.
@@ -193,9 +199,63 @@ class TransactionDesk(Desk):
         self.advance()
         return [_Flight(self, statement, index) for index in range(len(parts))]
 
+    def send_together(self, requests: Sequence[Request]) -> Flight:
+        """Queue reads, of any tables, as a statement that sees one state."""
+        self.check_usable()
+        with self.lock:
+            steps = self._read_together([(self._overlay(each), each) for each in requests])
+            self._queue.append(statement := _Statement(steps, False))
+        return _Flight(self, statement, 0)
+
+    def _read_together(self, reads: list[tuple[Overlay, Request]]) -> Steps[list[Any]]:
+        overlays = {overlay.layout.schema.name: overlay for overlay, _ in reads}
+        try:
+            if any(self._overlays.get(name) is not each for name, each in overlays.items()):
+                raise SchemaChanged
+            outcomes = yield from Overlay.read_together(self._sender, reads)
+        except (SchemaChanged, RefusedError) as error:
+            yield (refreshed := self.backend.refresh_catalog())
+            changed = [x for name, x in overlays.items() if refreshed.result().get(name) != x.layout.schema]
+            if isinstance(error, RefusedError) and not changed:
+                raise
+            is_conflict = any(each.is_used for each in changed)
+            raise (ConflictError(_ALTERED) if is_conflict else TableChangedError()) from None
+        except ReadFailedError:
+            for each in overlays.values():
+                each.is_used = True
+            raise
+        for each in overlays.values():
+            each.is_used = True
+        return [outcomes]
+
+    def withdraw(self, statement: _Statement, *, is_abandoned: bool) -> None:
+        """Cancel a statement that has not completed, and undo its changes.
+
+        If `is_abandoned`, the caller assumes that a write has no effect. One that has completed meanwhile
+        then prevents the commit, since later statements may have seen it.
+        """
+        if self._home.is_forked or (statement.is_done and not is_abandoned):
+            return
+        with self.lock:
+            if statement.is_done:
+                if is_abandoned and statement.outcomes is not None and not self._is_ended:
+                    self._doom = self._doom or RefusedError(_TOO_LATE)
+                return
+            if self._queue[0] is statement:
+                self._awaited = None
+            self._queue.remove(statement)
+            statement.error = ReadCancelledError("the statement was cancelled and had no effect")
+            with suppress(ReadCancelledError):
+                statement.steps.throw(ReadCancelledError(str(statement.error)))
+
     def _prepared(self, parts: list[list[Request]]) -> Overlay:
         """Return the table's overlay, with the statement's lookups started."""
-        schema = parts[0][0].schema
+        overlay = self._overlay(parts[0][0])
+        overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
+        return overlay
+
+    def _overlay(self, request: Request) -> Overlay:
+        schema = request.schema
         assert schema is not None
         overlay = self._overlays.get(schema.name)
         if overlay is None or (overlay.layout.schema is not schema and overlay.layout.schema != schema):
@@ -204,7 +264,6 @@ class TransactionDesk(Desk):
                 raise self._doom
             kind = KeyedOverlay if schema.primary_key else KeylessOverlay
             overlay = self._overlays[schema.name] = kind(self._layout(schema), Reads(self._sender))
-        overlay.prefetch(parts[0] if len(parts) == 1 else list(chain.from_iterable(parts)))
         return overlay
 
     def _layout(self, schema: TableSchema) -> Layout:
@@ -345,6 +404,8 @@ class TransactionDesk(Desk):
             self._doom = self._doom or RefusedError("the transaction was rolled back")
         if not self._home.is_forked:
             self._sender.cancel()
+            for handle in self._deferred:
+                handle.cancel()
 
 
 def _parts(request: Request) -> list[Request]:

@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, product, repeat
 from typing import Any
 
 from crescando.client.binder.key_ranges import Reach
 from crescando.client.execution.inserts import place_rows
 from crescando.client.expressions.parameters import literal_type
+from crescando.engine.expressions.constants import as_value
+from crescando.engine.expressions.row_hash import hash_rows
 from crescando.engine.statement.partition import carries_positions, with_positions
 from crescando.engine.statement.ranges import key_constant, key_ranges, number_of, ranges_of_positions
 from crescando.engine.statement.shape import (
@@ -59,11 +61,12 @@ class Layout:
         """Return a shape that is valid for this version of the table only."""
         return Shape(kind, self.schema.id, self.schema.version, where, names=-1, **clauses)
 
-    def _on_key(self, op: str) -> Term | None:
-        return _all(
+    def _on_key(self, op: str, *others: Term) -> Term | None:
+        tests = (
             _test(op, column, Parameter(index, literal_type(column.type), op == "in"))
             for index, column in enumerate(self._key)
         )
+        return _all((*tests, *others))
 
     def key_of(self, row: Values) -> Values:
         """Return a row's primary key."""
@@ -102,9 +105,21 @@ class Layout:
         is_whole = len(constants) == len(self._key)
         return [constants[column] for column in self._key] if is_whole else [], _all(rest)
 
-    def covering(self, keys: Collection[Values]) -> Predicate:
-        """Return a predicate for some keys. It matches every combination of their columns' values."""
-        return self._on_key("in"), tuple(tuple(dict.fromkeys(each)) for each in zip(*keys, strict=True))
+    def matching(self, keys: Collection[Values], seed: int) -> Predicate:
+        """Return a predicate for exactly these distinct keys.
+
+        One IN list per column matches every combination of their values. There is no IN for rows, so the
+        unwanted combinations are excluded by a hash of the key, with a random seed as in a read's check.
+        """
+        columns = list(zip(*keys, strict=True))
+        lists = tuple(tuple(dict.fromkeys(each)) for each in columns)
+        if math.prod(map(len, lists)) == len(keys):
+            return self._on_key("in"), lists
+        values = [as_value(list(each), ref.type) for each, ref in zip(columns, self._key, strict=True)]
+        hashes = hash_rows([as_value([seed], DataType.INT64), *values]).data.tolist()
+        hashed = Apply("row_hash", (Parameter(len(lists), DataType.INT64), *self._key), DataType.INT64)
+        exact = _test("in", hashed, Parameter(len(lists) + 1, DataType.INT64, True))
+        return self._on_key("in", exact), (*lists, seed, tuple(hashes))
 
     def read_key(self, key: Values) -> Request:
         """Return the read of one whole row."""
@@ -134,17 +149,12 @@ class Layout:
         shape, sent = self.shape(kind, columns=self.ids), with_positions(schema, columns, positions)
         return Request(shape, sent, ranges_of_positions(positions), schema=schema)
 
-    def deletes(self, keys: Collection[Values]) -> Iterator[Request]:
-        """Yield deletes of exactly these keys, one per group that differs in a single column."""
-        free = max(range(len(self._key)), key=lambda place: len({key[place] for key in keys}))
-        groups: dict[Values, list[Values]] = {}
-        for key in keys:
-            groups.setdefault(key[:free] + key[free + 1 :], []).append(key)
-        schema, shape = self.schema, self.shape(Kind.DELETE, self._on_key("in"))
-        for where, lists in map(self.covering, groups.values()):
-            # As for any write, a partitioner plug-in is not trusted to prune.
-            ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, lists)
-            yield Request(shape, lists, ranges, schema=schema)
+    def delete(self, where: Term | None, parameters: Values) -> Request:
+        """Return a delete."""
+        schema = self.schema
+        # As for any write, a partitioner plug-in is not trusted to prune.
+        ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, parameters)
+        return Request(self.shape(Kind.DELETE, where), parameters, ranges, schema=schema)
 
 
 def hashable(values: Iterable[Any]) -> Values:

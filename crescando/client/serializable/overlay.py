@@ -7,7 +7,7 @@ rows and in the client on the held ones, so aggregates and limits are still comp
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Collection, Iterable, Sequence
 from itertools import chain, count, groupby
 from typing import Any
 
@@ -17,7 +17,7 @@ from msgspec.structs import replace
 from crescando.client.execution.outcome import key_of, rank_of
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import FEW, Layout, Predicate, Values, excluding
-from crescando.client.serializable.reads import Read, Reads
+from crescando.client.serializable.reads import Read, Reads, Sender
 from crescando.client.serializable.results import columns_of, outcome_of, outputs_of, physical_rows
 from crescando.client.transaction import rows_of
 from crescando.engine.scalar.terms import compile_term, fit, smallest_cause
@@ -69,7 +69,7 @@ class Overlay:
         """Return the current rows that a predicate may match."""
         raise NotImplementedError
 
-    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
+    def _divide(self) -> tuple[list[Predicate], Held]:
         """Return the stored rows that a read must skip, and the rows that replace them."""
         raise NotImplementedError
 
@@ -94,7 +94,7 @@ class Overlay:
         self, where: Term | None, parameters: Values, skipped: list[Predicate]
     ) -> Steps[list[Values]]:
         request = self.layout.read(where, parameters)
-        outcome = yield from self.reads.run(_without(request, skipped))
+        outcome = yield from self.reads.run(_without(request, skipped), is_held=True)
         if sum(map(len, outcome.pieces)) > CHANGED_MAX:
             raise TransactionTooLargeError(
                 f"a statement in a transaction can change at most {CHANGED_MAX:,} rows of table "
@@ -111,14 +111,50 @@ class Overlay:
 
     def read(self, request: Request) -> Steps[ReadOutcome]:
         """Execute a read."""
-        shape, parameters, where, stored = request.shape, request.parameters, request.shape.where, None
         if self._is_local(request):
             where, held = yield from self._candidates(request)
-        elif not self.log:
+            return self._completed(request, where, held, None)
+        if not self.log:
             return (yield from self.reads.run(request))
-        else:
-            skipped, held = yield from self._divide()
-            stored = yield from self.reads.run(_without(request, skipped))
+        skipped, held = self._divide()
+        stored = yield from self.reads.run(_without(request, skipped))
+        return self._completed(request, request.shape.where, held, stored)
+
+    @staticmethod
+    def read_together(sender: Sender, reads: Sequence[tuple[Overlay, Request]]) -> Steps[list[ReadOutcome]]:
+        """Execute reads, of any tables, that see one stored state and the transaction's writes.
+
+        Those writes were computed from rows read earlier. If these rows have changed, no such state exists
+        and the commit would fail, so the conflict is raised now.
+        """
+        written = list(dict.fromkeys(overlay for overlay, _ in reads if overlay.log))
+        for overlay in written:
+            yield from overlay.compact_reads()
+        held = [read for overlay in written for read in overlay.reads.done if read.is_held]
+        parts = {overlay: overlay._divide() for overlay in written if not overlay.is_whole}
+        requests = [
+            (overlay.reads, _without(request, parts[overlay][0]) if overlay.log else request)
+            for overlay, request in reads
+            if overlay in parts or not overlay.log
+        ]
+        stored = iter((yield from Reads.run_together(sender, requests, held)))
+        outcomes = []
+        for overlay, request in reads:
+            where = request.shape.where
+            if not overlay.log:
+                outcomes.append(next(stored))
+            elif overlay in parts:
+                outcomes.append(overlay._completed(request, where, parts[overlay][1], next(stored)))
+            else:
+                rows = yield from overlay.fetch(where, request.parameters)
+                outcomes.append(overlay._completed(request, where, rows, None))
+        return outcomes
+
+    def _completed(
+        self, request: Request, where: Term | None, held: Held, stored: ReadOutcome | None
+    ) -> ReadOutcome:
+        """Evaluate a read on the held rows, and add the result to that of the stored ones."""
+        shape, parameters = request.shape, request.parameters
         outputs = [compile_term(term, self.layout.places, parameters) for term in outputs_of(shape)]
         rows = []
         for _, row, truth in self._matching(where, parameters, held):
@@ -195,7 +231,7 @@ class Overlay:
 
 
 class KeyedOverlay(Overlay):
-    """A table with a primary key. A row that was read by key is never read again."""
+    """A table with a primary key. Rows that were read by key are kept for later statements."""
 
     def __init__(self, layout: Layout, reads: Reads) -> None:
         super().__init__(layout, reads)
@@ -203,6 +239,8 @@ class KeyedOverlay(Overlay):
         self._lookups: dict[Values, Read] = {}
         self._supplied: dict[int, list[tuple[Values, Values]]] = {}
         """The keys and rows of each queued insert, by the request's identity."""
+        self._is_stale = False
+        """Whether two reads have found different versions of a row."""
 
     def prefetch(self, requests: Sequence[Request]) -> None:
         """Look up the keys that a statement names."""
@@ -211,16 +249,30 @@ class KeyedOverlay(Overlay):
             if request.shape.columns:
                 rows = self._supplied[id(request)] = [(layout.key_of(x), x) for x in layout.supplied(request)]
                 keys += [key for key, _ in rows]
-            else:
-                keys += layout.points(request)[0] or ()
+            elif not _reads_several(request, points := layout.points(request)[0] or ()):
+                keys += points
         keys = [key for key in dict.fromkeys(keys) if key not in self._base and key not in self._lookups]
         if len(keys) > FEW:
-            self._lookups.update(
-                dict.fromkeys(keys, self.reads.start(layout.read(*layout.covering(keys)), keys))
-            )
+            self._lookups.update(dict.fromkeys(keys, self._start(keys)))
             return
         for key in keys:
             self._lookups[key] = self.reads.start(layout.read_key(key), [key])
+
+    def _on_keys(self, keys: Collection[Values]) -> Predicate:
+        return self.layout.matching(keys, self.reads.seed())
+
+    def _start(self, keys: Sequence[Values]) -> Read:
+        return self.reads.start(self.layout.read(*self._on_keys(keys)), keys)
+
+    def _read_afresh(self, keys: Sequence[Values]) -> Steps[Held]:
+        """Read several rows at one position, even if earlier statements have read some of them."""
+        found = yield from self._found(self._start(keys))
+        for key in keys:
+            if not _are_same(self._base.setdefault(key, found.get(key)), found.get(key)):
+                self._is_stale = True
+                if key in self._rows:
+                    raise ConflictError(CHANGED)
+        return [(key, self._rows.get(key, found.get(key))) for key in keys]
 
     def _look_up(self, key: Values) -> Steps[None]:
         read = self._lookups[key]
@@ -239,6 +291,8 @@ class KeyedOverlay(Overlay):
         keys, where = self.layout.points(request)
         if keys is None:
             return (yield from super()._candidates(request))
+        if _reads_several(request, keys):
+            return where, (yield from self._read_afresh(keys))
         for key in keys:
             if key not in self._base:
                 yield from self._look_up(key)
@@ -248,7 +302,7 @@ class KeyedOverlay(Overlay):
         """See `Overlay.fetch`."""
         if self.is_whole:
             return (self._base | self._rows).items()
-        skipped, held = yield from self._divide()
+        skipped, held = self._divide()
         found = self._remember((yield from self._stored(where, parameters, skipped)))
         self.is_whole = where is None
         return (found | dict(held)).items()
@@ -257,17 +311,9 @@ class KeyedOverlay(Overlay):
         keys = map(self.layout.key_of, rows)
         return {key: self._base.setdefault(key, row) for key, row in zip(keys, rows, strict=True)}
 
-    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
+    def _divide(self) -> tuple[list[Predicate], Held]:
         keys = [key for key in self._rows if self._base[key] is not None]
-        if not keys:
-            return [], self._rows.items()
-        if len(keys[0]) == 1:
-            return [self.layout.covering(keys)], self._rows.items()
-        if len(keys) <= FEW:
-            return [self.layout.covering([key]) for key in keys], self._rows.items()
-        covering = self.layout.covering(keys)
-        others = self._remember((yield from self._stored(*covering, [])))
-        return [covering], (others | self._rows).items()
+        return [self._on_keys(keys)] if keys else [], self._rows.items()
 
     def _insert(self, request: Request, skips_duplicates: bool) -> Steps[Count]:
         layout, shape, rows = self.layout, request.shape, self._supplied.pop(id(request))
@@ -302,21 +348,19 @@ class KeyedOverlay(Overlay):
             return log
         gone = [key for key, row in self._rows.items() if row is None and self._base[key] is not None]
         rows = [row for row in self._rows.values() if row is not None]
-        net = [*self.layout.deletes(gone), *([self.layout.write(Kind.UPSERT, rows)] if rows else ())]
-        return min(log, net, key=len)
+        net = [self.layout.delete(*self._on_keys(gone))] if gone else []
+        return net + ([self.layout.write(Kind.UPSERT, rows)] if rows else [])
 
     def compact_reads(self) -> Steps[None]:
         """Replace many lookups by one read, which must find the same rows."""
         lookups = [each for each in self.reads.done if each.keys]
         if len(lookups) > FEW:
-            keys = [key for each in lookups for key in each.keys]
-            self.reads.done = [each for each in self.reads.done if not each.keys]
-            found = yield from self._found(
-                self.reads.start(self.layout.read(*self.layout.covering(keys)), keys)
-            )
-            # Encoded, NaN equals itself and the two zeros differ.
-            if encode(list(map(found.get, keys))) != encode(list(map(self._base.get, keys))):
+            keys = list(dict.fromkeys(key for each in lookups for key in each.keys))
+            found = yield from self._found(self._start(keys))
+            if self._is_stale or not _are_same(list(map(found.get, keys)), list(map(self._base.get, keys))):
                 raise ConflictError(CHANGED)
+            replaced = set(lookups)
+            self.reads.done = [each for each in self.reads.done if each not in replaced]
 
 
 class KeylessOverlay(Overlay):
@@ -339,8 +383,7 @@ class KeylessOverlay(Overlay):
                 self._n_expanded = place
         return self._rows.items()
 
-    def _divide(self) -> Steps[tuple[list[Predicate], Held]]:
-        yield from ()
+    def _divide(self) -> tuple[list[Predicate], Held]:
         return self._fetched, self._held()
 
     def fetch(self, where: Term | None, parameters: Values) -> Steps[Held]:
@@ -363,6 +406,15 @@ class KeylessOverlay(Overlay):
     def writes(self) -> list[Request]:
         """Return the statements, since no key can address the rows."""
         return _coalesced(self.log)
+
+
+def _reads_several(request: Request, keys: Sequence[Values]) -> bool:
+    return len(keys) > 1 and request.shape.kind is Kind.READ
+
+
+def _are_same(first: object, second: object) -> bool:
+    """Compare rows in encoded form, in which NaN equals itself and the two zeros differ."""
+    return encode(first) == encode(second)
 
 
 def _without(request: Request, skipped: list[Predicate]) -> Request:

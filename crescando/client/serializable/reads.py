@@ -15,6 +15,7 @@ import numpy as np
 from msgspec.structs import replace
 
 from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.together import ATTEMPTS, SCATTERED, are_consecutive
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
 from crescando.client.serializable.layout import Values
@@ -22,7 +23,7 @@ from crescando.client.serializable.results import outcome_of, outputs_of, physic
 from crescando.engine.expressions.row_hash import WORD, hash_row, hash_rows
 from crescando.engine.expressions.values import Value, from_column
 from crescando.engine.statement.shape import Aggregate, Apply, ColumnRef, Parameter, Projection, Shape, Term
-from crescando.errors import ConflictError, ReadFailedError
+from crescando.errors import ConflictError, ReadCancelledError, ReadFailedError
 from crescando.protocol.commits import CHANGED, digests_of
 from crescando.protocol.requests import ReadOutcome, Request
 from crescando.schema import DataType
@@ -45,6 +46,14 @@ class Read:
     sent: Sequence[Pending] = ()
     digest: int = 0
     position: int = -1
+    is_held: bool = False
+    """Whether the client keeps its rows for later statements."""
+
+    @property
+    def requests(self) -> list[Request]:
+        """The read, followed by its check unless its rows are all that the check hashes."""
+        shape = self.request.shape
+        return [self.request] if shape.projections and shape.limit is None else [self.request, self.check]
 
 
 @dataclass(slots=True)
@@ -72,9 +81,9 @@ class Sender:
         self._sent += pendings
         return pendings
 
-    def cancel(self) -> None:
-        """Cancel the reads in flight."""
-        if waiting := tuple(each for each in self._sent if not each.done()):
+    def cancel(self, sent: Sequence[Pending] | None = None) -> None:
+        """Cancel some or all of the reads in flight."""
+        if waiting := tuple(each for each in (self._sent if sent is None else sent) if not each.done()):
             self.home.backend.cancel(waiting)
 
 
@@ -94,19 +103,59 @@ class Reads:
         self.position = Position(0)
         self._sender = sender
 
-    def start(self, request: Request, keys: Sequence[Values] = ()) -> Read:
-        """Submit a read, followed by its check unless its rows are all that the check hashes."""
+    def seed(self) -> int:
+        """Return a new random seed."""
+        return self._sender.seed()
+
+    def _new(self, request: Request, keys: Sequence[Values] = (), *, is_held: bool = False) -> Read:
         if request.isolation != "sequential":
             request = replace(request, isolation="sequential")
-        shape = request.shape
-        read = Read(request, self._check(request), keys)
-        is_plain = shape.projections and shape.limit is None
-        read.sent = self._sender.send([request] if is_plain else [request, read.check])
+        return Read(request, self._check(request), keys, is_held=is_held)
+
+    def start(self, request: Request, keys: Sequence[Values] = (), *, is_held: bool = True) -> Read:
+        """Submit a read."""
+        read = self._new(request, keys, is_held=is_held)
+        read.sent = self._sender.send(read.requests)
         return read
 
-    def run(self, request: Request) -> Steps[ReadOutcome]:
+    def run(self, request: Request, *, is_held: bool = False) -> Steps[ReadOutcome]:
         """Execute a read and record it."""
-        return self.finish(self.start(request))
+        read = self.start(request, is_held=is_held)
+        try:
+            return (yield from self.finish(read))
+        except ReadCancelledError:
+            self._sender.cancel(read.sent)
+            raise
+
+    @staticmethod
+    def run_together(
+        sender: Sender, requests: Sequence[tuple[Reads, Request]], held: Sequence[Read]
+    ) -> Steps[list[ReadOutcome]]:
+        """Execute and record reads at consecutive positions; `held` must still be valid after them."""
+        for _ in range(ATTEMPTS):
+            reads = [owner._new(request) for owner, request in requests]
+            sent = sender.send([x for read in reads for x in read.requests] + [read.check for read in held])
+            try:
+                yield from sent
+            except ReadCancelledError:
+                sender.cancel(sent)
+                raise
+            rest = iter(sent)
+            for read in reads:
+                read.sent = [next(rest) for _ in read.requests]
+            for read, check in zip(held, rest, strict=True):
+                if isinstance(check.exception(), ReadFailedError) or digest_of(check.result()) != read.digest:
+                    raise ConflictError(CHANGED)
+            pairs = [(owner, read) for (owner, _), read in zip(requests, reads, strict=True)]
+            if failed := [pair for pair in pairs if any(x.exception() for x in pair[1].sent)]:
+                # This records and raises the error, unless its cause has disappeared.
+                yield from Reads.finish(*failed[0])
+            elif not reads or are_consecutive([x.result().position for read in reads for x in read.sent]):
+                outcomes = []
+                for owner, read in pairs:
+                    outcomes.append((yield from owner.finish(read)))
+                return outcomes
+        raise ConflictError(SCATTERED)
 
     def finish(self, read: Read) -> Steps[ReadOutcome]:
         """Wait for a read and record it."""
@@ -166,11 +215,6 @@ class Reads:
         plain = replace(shape, projections=outputs, aggregates=(), group_by=(), order=(), limit=None)
         outcome = yield from self.run(replace(request, shape=plain))
         return outcome if shape.projections else outcome_of(shape, physical_rows(outcome), outcome.position)
-
-
-def are_consecutive(positions: Sequence[int]) -> bool:
-    """Return whether no other operation lies between some log positions."""
-    return max(positions) - min(positions) < len(positions)
 
 
 def digest_of(outcome: ReadOutcome) -> int:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import time
 import weakref
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
@@ -12,12 +13,15 @@ from crescando.client.execution.dispatcher import Desk
 from crescando.client.futures.promise import Promise
 from crescando.client.futures.waiting import Awaited, Steps, wait, wait_async
 from crescando.client.serializable.desk import TransactionDesk
-from crescando.errors import ConflictError, DeadlineError
+from crescando.errors import ClosedError, ConflictError, DeadlineError
 
 T = TypeVar("T")
 
 BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
 """Bounds of the random pause after the first conflict, and after many."""
+
+WATCH_S = 0.02
+"""The first pause after which the deadline of an attempt is checked."""
 
 _WHAT = "the transaction"
 
@@ -34,11 +38,22 @@ class Attempts:
 
     def begin(self) -> TransactionDesk:
         """Begin the next attempt."""
-        desk = TransactionDesk(self._home, left_s := self.left_s(), self.left_s)
+        desk = TransactionDesk(self._home, self.left_s(), self.left_s)
         if self._timeout_s < self._home.timeout_s:
             # Handles wait for the session's timeout, which would outlast the deadline.
-            self._home.backend.call_later(left_s, partial(_expire, weakref.ref(desk), self._deadline_error()))
+            self._watch(weakref.ref(desk), WATCH_S)
         return desk
+
+    def _watch(self, attempt: weakref.ref[TransactionDesk], pause_s: float) -> None:
+        """Expire an attempt at the deadline. Growing pauses keep timers from outliving short attempts."""
+        desk, left_s = attempt(), self._end_s - time.monotonic()
+        if desk is None or desk.is_ended:
+            return
+        if left_s <= 0:
+            desk.expire(self._deadline_error())
+            return
+        with suppress(ClosedError):
+            self._home.backend.call_later(min(pause_s, left_s), partial(self._watch, attempt, 2 * pause_s))
 
     def left_s(self) -> float:
         """Return the time until the deadline, or raise `DeadlineError`."""
@@ -68,11 +83,6 @@ class Attempts:
             yield woken
             return False
         return True
-
-
-def _expire(attempt: weakref.ref[TransactionDesk], error: DeadlineError) -> None:
-    if desk := attempt():
-        desk.expire(error)
 
 
 def finish(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:

@@ -8,10 +8,10 @@ that a session reads its own writes. Between BEGIN and its end, statements go to
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, wait
 from contextlib import suppress
 from dataclasses import dataclass
-from functools import cached_property, partial
+from functools import partial
 from html import escape
 from typing import Any, NoReturn
 
@@ -21,13 +21,16 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.columns import text_column
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import WriteHandle
+from crescando.client.execution.params import detached
 from crescando.client.expressions.parameters import by_key
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, checked_timeout
+from crescando.client.futures.workers import Workers
 from crescando.client.serializable.desk import TransactionDesk
 from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import Insert
+from crescando.client.sql.one_state import run_in_one_state
 from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.plans import Context, Plan
 from crescando.client.sql.running import Run, StatementHandle
@@ -94,14 +97,10 @@ class Executor:
         self._begun: TransactionDesk | None = None
         self._queued: dict[Future[Any], Run] = {}
         self._reading: dict[Future[Any], Run] = {}
-
-    @cached_property
-    def _queue(self) -> ThreadPoolExecutor:
-        return ThreadPoolExecutor(1, "crescando-sql")
-
-    @cached_property
-    def _readers(self) -> ThreadPoolExecutor:
-        return ThreadPoolExecutor(READERS, "crescando-sql-read")
+        # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
+        self._queue = Workers(1, "crescando-sql", is_daemon=desk.home is not desk)
+        self._readers = Workers(READERS, "crescando-sql-read", is_daemon=True)
+        self._is_closed = False
 
     @property
     def in_transaction(self) -> bool:
@@ -115,7 +114,7 @@ class Executor:
         if (control := self._control(text, params, seconds)) is not None:
             return self._blocking(Run(self._desk, seconds), control)
         run = Run(self._begun or self._desk, seconds)
-        return self._blocking(run, partial(self._retrying, text, run, lambda plan: plan.run(run, params)))
+        return self._blocking(run, partial(self._retrying, text, run, partial(_execute, run, params)))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
@@ -134,18 +133,20 @@ class Executor:
         run.desk.check_usable()
         try:
             if self._queued and wait(self._queued.copy(), run.left_s).not_done:
-                raise DeadlineError
+                raise run.expired()
             return action()
         except DeadlineError as error:
-            run.cancel()
+            run.abandon()
             if error.applied == "no":
                 raise
+            if run.desk.home is not run.desk and not run.is_ddl:
+                raise run.expired() from None
             raise DeadlineError(
                 f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "
                 "a write that was already sent may still take effect"
             ) from None
         except KeyboardInterrupt:
-            run.cancel()
+            run.abandon()
             raise
 
     def _control(self, text: str, params: Params, timeout_s: float) -> Callable[[], None] | None:
@@ -196,10 +197,11 @@ class Executor:
                     return plan.submit(desk, params)
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and desk.home is desk:
-                    return self._read(desk, text, params)
+                    return self._read(desk, text, detached(params))
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
+        params = detached(params)
         return self._defer(
             desk,
             self._queue,
@@ -207,14 +209,19 @@ class Executor:
             lambda run: self._retrying(text, run, partial(self._start, text, params, run)),
         )
 
+    def wait_for_queue(self, timeout_s: float | None) -> None:
+        """Wait until the queued statements have completed or been sent."""
+        wait(self._queued.copy(), timeout_s)
+
     def close(self, timeout_s: float) -> None:
         """Wait for the workers, then cancel what is left."""
-        closing = Run(self._desk, timeout_s)
-        for pool, pending in ((self._queue, self._queued), (self._readers, self._reading)):
-            pool.shutdown(wait=False)
+        closing, self._is_closed = Run(self._desk, timeout_s), True
+        for pending in (self._queued, self._reading):
             wait(pending.copy(), closing.left_s)
             for run in pending.copy().values():
                 run.cancel()
+        if self._begun is not None:
+            self._begun.rollback()
 
     def _lookup(self, text: str, catalog: Catalog) -> Plan | Parsed:
         """Return the cached plan, or else the parsed statement."""
@@ -227,7 +234,7 @@ class Executor:
     def _plan(self, parsed: Parsed, catalog: Catalog) -> Plan:
         context = Context(self._desk.home, parsed, catalog)
         try:
-            plan = _Explain(context) if parsed.is_explain else plan_statement(context)
+            plan = _Explain(context) if parsed.is_explain else plan_statement(context).guard_names()
         except RecursionError:
             raise parsed.error(None, "the statement is nested too deeply; simplify it") from None
         # A long statement without parameters is bulk data and is unlikely to run again.
@@ -258,7 +265,7 @@ class Executor:
         if plan.is_immediate:
             return run.track(plan.submit(run.desk, params))
         if plan.is_write or run.desk.home is not run.desk:
-            return plan.run(run, params)
+            return _execute(run, params, plan)
         return run.track(self._read(run.desk, text, params))
 
     def _read(self, desk: Desk, text: str, params: Params) -> StatementHandle:
@@ -272,20 +279,28 @@ class Executor:
     def _defer(
         self,
         desk: Desk,
-        pool: ThreadPoolExecutor,
+        pool: Workers,
         pending: dict[Future[Any], Run],
         action: Callable[[Run], Any],
     ) -> StatementHandle:
         desk.check_usable()
+        if self._is_closed and pool is self._queue:  # A queued query may still move on to a reader.
+            raise ClosedError("the session is closed; open a new one")
         # As with every handle, a timeout ends the wait and not the statement.
-        run = Run(desk, TIMEOUT_S_MAX - 1)
-        try:
-            future = pool.submit(action, run)
-        except RuntimeError:
-            raise ClosedError("the session is closed; open a new one") from None
+        run, future = Run(desk, TIMEOUT_S_MAX - 1), Future[Any]()
+        handle = desk.hand_out(StatementHandle(run, future))
         pending[future] = run
         future.add_done_callback(pending.pop)
-        return desk.hand_out(StatementHandle(run, future))
+        pool.submit(future, partial(action, run))
+        return handle
+
+
+def _execute(run: Run, params: Params, plan: Plan) -> Any:
+    if plan.is_immediate:
+        return plan.run(run, params)
+    run.is_ddl = plan.is_write and not isinstance(plan, Write)
+    subqueries = plan.subplans()
+    return run_in_one_state(plan, subqueries, run, params) if len(subqueries) > 1 else plan.run(run, params)
 
 
 class UnbatchableError(StatementError):
@@ -301,8 +316,9 @@ def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
     if not sets:
         return 0
     requests = plan.requests(sets)
+    run.check()
     flights = run.desk.send(requests, [_Many(plan)] * len(requests), requests)
-    return WriteHandle(run.desk, plan.schema, (), flights).result(run.left_s).affected
+    return int(run.track(WriteHandle(run.desk, plan.schema, (), flights)).result(run.left_s).affected)
 
 
 @dataclass(frozen=True, slots=True)

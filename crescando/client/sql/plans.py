@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Any, Self
 
+import msgspec
 import numpy as np
 
 from crescando.client.binder.normalize import Uncacheable
@@ -20,7 +21,7 @@ from crescando.client.prepared import shared_plan
 from crescando.client.sql.parsing import Parsed, parse
 from crescando.client.sql.running import Run
 from crescando.engine.expressions.python_values import python_values
-from crescando.engine.statement.shape import Column
+from crescando.engine.statement.shape import Column, Shape
 from crescando.errors import StatementError
 from crescando.protocol.requests import Explanations, Request
 from crescando.schema import DataType, TableSchema
@@ -66,8 +67,19 @@ class Plan:
 
     def run(self, run: Run, params: Any) -> Any:
         """Execute the statement and return its result."""
-        run.check()
+        run.check(is_change=self.is_write)
         return run.track(self.submit(run.desk, params)).result(run.left_s)
+
+    def subplans(self) -> Collection[Plan]:
+        """Return the plans of a write's subqueries."""
+        subqueries = getattr(self, "subqueries", None)
+        return () if subqueries is None else subqueries.plans.values()
+
+    def guard_names(self) -> Self:
+        """Make requests stale when a new column could take over one of the statement's names."""
+        for each in self.subplans():
+            each.guard_names()
+        return self
 
     def explain(self, run: Run, params: Params) -> list[str]:
         """Describe the execution without starting it."""
@@ -83,9 +95,11 @@ class Operation(Plan):
 
     is_immediate = True
     schema: TableSchema
+    _binding: Binding
 
     def __init__(self, context: Context, node: Node) -> None:
         super().__init__(context)
+        self._names = _input_names(node) if node.key == "select" else set()
         self._home, self._text = context.desk, context.parsed.text
         # Trees are large and rarely needed again, so a cached plan keeps only that of a subquery.
         self._node = None if node is context.parsed.tree else node
@@ -98,18 +112,41 @@ class Operation(Plan):
     def replanned(self, catalog: Catalog) -> Self:
         """Return the plan for another catalog."""
         parsed = parse(self._text)
-        return type(self)(Context(self._home, parsed, catalog), self._node or parsed.tree)
+        return type(self)(Context(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
+
+    def guard_names(self) -> Self:
+        """See `Plan.guard_names`."""
+        # Any name that is not exactly a column's stands for an alias, or for a column in another case.
+        if not self._names.issubset(self.schema.column_names):
+            self._binding.is_for_one_version = True
+        return super().guard_names()
 
     def rebind(self, inputs: Any, catalog: Catalog, /) -> tuple[Request, Finish[Any] | None]:
         """See `Source.rebind`."""
         raise NotImplementedError
 
 
+def _input_names(select: Node) -> set[str]:
+    """Return the names in a query that refer to a column if one exists."""
+    aliases = {each.alias for each in select.expressions if each.key == "alias"}
+    return {
+        each.name
+        for each in select.walk()
+        if each.key == "column"
+        and each.this.key == "identifier"
+        and not (each.parent.key == "ordered" and each.name in aliases and not each.table)
+    }
+
+
 class Binding:
     """Makes the requests of a template. Templates that differ only in constants share their plans."""
 
+    is_for_one_version = False
+    """Whether every schema change makes the requests stale, even one that leaves their columns alone."""
+
     def __init__(self, desk: Desk, template: Template, schema: TableSchema) -> None:
         self.keys = template.keys()
+        self._shapes: tuple[Shape, Shape] | None = None
         self._written = template, schema, desk.backend.request_bytes_max
         try:
             self._prepared, self._constants = shared_plan(desk, template, schema)
@@ -121,12 +158,21 @@ class Binding:
         if type(params) is Values:
             params = {key: params[key] for key in self.keys}
         try:
-            return self._prepared.request(params, self._constants)
+            request = self._prepared.request(params, self._constants)
         except StatementError:
             if not self._constants:
                 raise
-        # Bound as written, the error quotes the user's constants instead of placeholders.
-        return Prepared(*self._written).request(params)
+            request = None
+        if request is None:
+            # Bound as written, the error quotes the user's constants instead of placeholders.
+            request = Prepared(*self._written).request(params)
+        if not self.is_for_one_version:
+            return request
+        # Shapes are cached by identity, so each is replaced only once.
+        shapes = self._shapes
+        if shapes is None or shapes[0] is not request.shape:
+            shapes = self._shapes = request.shape, msgspec.structs.replace(request.shape, names=-1)
+        return msgspec.structs.replace(request, shape=shapes[1])
 
 
 def constant(expression: Expr, values: Values, clause: str) -> Any:

@@ -10,7 +10,7 @@ from typing import Any
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ControlHandle, WriteHandle, _checked, _Handle
 from crescando.client.futures.waiting import Steps
-from crescando.errors import ReadCancelledError
+from crescando.errors import DeadlineError, ReadCancelledError
 
 _CANCELLED = "the statement was cancelled"
 
@@ -20,12 +20,12 @@ _log = logging.getLogger(__name__)
 class Run:
     """One execution of a statement. Any thread may call `cancel`."""
 
-    __slots__ = ("_end_s", "_is_cancelled", "_step", "desk", "timeout_s")
+    __slots__ = ("_end_s", "_is_abandoned", "_is_cancelled", "_step", "desk", "is_ddl", "timeout_s")
 
     def __init__(self, desk: Desk, timeout_s: float) -> None:
         self.desk, self.timeout_s = desk, timeout_s
         self._end_s = time.monotonic() + timeout_s
-        self._is_cancelled = False
+        self._is_cancelled = self._is_abandoned = self.is_ddl = False
         self._step: Any = None
 
     @property
@@ -33,23 +33,38 @@ class Run:
         """The time until the deadline."""
         return max(0.0, self._end_s - time.monotonic())
 
-    def check(self) -> None:
-        """Raise `ReadCancelledError` if the statement was cancelled; called before each change."""
+    def check(self, *, is_change: bool = True) -> None:
+        """Raise if the statement was cancelled or, before a change, if its deadline has passed."""
         if self._is_cancelled:
             raise ReadCancelledError(_CANCELLED)
+        if is_change and time.monotonic() >= self._end_s:
+            raise self.expired()
+
+    def expired(self) -> DeadlineError:
+        """Return the error for a deadline that passed before anything was changed."""
+        error = DeadlineError(f"the statement did not complete within {self.timeout_s:g} s and had no effect")
+        error.applied = "no"
+        return error
 
     def track(self, step: Any) -> Any:
         """Make `cancel` cancel `step`, and return it."""
         self._step = step
         if self._is_cancelled:
-            step.cancel()
+            self.cancel()
         return step
 
     def cancel(self) -> None:
-        """Cancel the current read and all later steps."""
+        """Cancel the current step, unless it is a write that has been sent, and all later ones."""
         self._is_cancelled = True
-        if self._step is not None:
-            self._step.cancel()
+        if (step := self._step) is not None:
+            step.cancel()
+            if self._is_abandoned and isinstance(step, _Handle):
+                step._abandon()
+
+    def abandon(self) -> None:
+        """Cancel the statement for a caller that will not read its result."""
+        self._is_abandoned = True
+        self.cancel()
 
     def wait(self, future: Future[Any]) -> Any:
         """Return the result of a control request."""
@@ -77,6 +92,10 @@ class StatementHandle(_Handle[Any]):
     def cancel(self) -> None:
         """Cancel the statement, unless it has completed or its write has been sent."""
         self._run.cancel()
+        self._future.cancel()
+
+    def _abandon(self) -> None:
+        self._run.abandon()
         self._future.cancel()
 
     def done(self) -> bool:

@@ -7,14 +7,17 @@ from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
+from crescando.client.binder.arguments import read_template
 from crescando.client.bulk.pin import pin, read_pinned
 from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.handles import read_together
+from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import Expr
 from crescando.client.sql.analytic.cancellation import Cancellation
-from crescando.client.table import Table
+from crescando.client.sql.plans import Binding
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
-from crescando.protocol.requests import SchemaChanged
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
 from crescando.schema import TableSchema
 
 LEASE_S = 60.0
@@ -59,15 +62,22 @@ class Fetch:
         return self._by_pin(desk)
 
     def by_reads(self, desk: Desk) -> list[Pages]:
-        """Use one ordinary read per table."""
-        tables = []
-        for extract in self.extracts:
-            name, left_s = extract.schema.name, self._left_s()
-            handle = Table(desk, name).select_nowait(extract.columns, extract.where)
-            with self.cancellation.calling(handle.cancel):
-                tables.append([handle.only_result(left_s)])
-            extract.check(desk.schema(name))
-        return tables
+        """Use one ordinary read per table, at consecutive log positions."""
+        left_s, handle = self._left_s(), read_together(desk, self.requests(desk.home))
+        with self.cancellation.calling(handle.cancel):
+            return self.pages(handle.only_result(left_s))
+
+    def requests(self, home: Desk) -> list[Request]:
+        """Return the read of each extract."""
+        return [
+            Binding(home, read_template(x.columns, x.where, x.schema.column_names), x.schema).request(())
+            for x in self.extracts
+        ]
+
+    @staticmethod
+    def pages(outcomes: Sequence[ReadOutcome]) -> list[Pages]:
+        """Return the outcomes of `requests` as pages."""
+        return [[rows_answer()(outcome)] for outcome in outcomes]
 
     def _by_pin(self, desk: Desk) -> list[Pages]:
         pinned = pin(desk, [extract.schema.name for extract in self.extracts], LEASE_S, self._left_s())

@@ -2,10 +2,12 @@
 
 from __future__ import annotations
 
+import atexit
+import os
 import threading
 import time
 from collections.abc import Callable
-from concurrent.futures import Future
+from concurrent.futures import Future, wait
 from typing import TypeVar
 
 from crescando.client.binder.template import Params
@@ -15,17 +17,52 @@ from crescando.client.execution.handles import ControlHandle
 from crescando.client.expressions.parameters import bindings
 from crescando.client.expressions.translate import Node
 from crescando.client.futures.waiting import checked_timeout
+from crescando.client.futures.workers import Workers
 from crescando.client.prepared import SCHEMA_ERRORS
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.analytic.compiler import Compiler, Program
 from crescando.client.sql.analytic.database import database
 from crescando.client.sql.analytic.extracts import Fetch
 from crescando.client.sql.parsing import Parsed
-from crescando.errors import DeadlineError
+from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError
 from crescando.protocol.requests import SchemaChanged
 from crescando.types import Position
 
 T = TypeVar("T")
+
+
+class _QueryThreads:
+    """The threads that run queries. The interpreter must not exit while one of them is inside DuckDB."""
+
+    def __init__(self) -> None:
+        self._running: dict[Future[Answer], Cancellation] = {}
+        self._is_exiting = False
+        atexit.register(self._stop)
+        if hasattr(os, "register_at_fork"):
+            os.register_at_fork(after_in_child=self._running.clear)
+
+    def start(self, function: Callable[[], Answer], cancellation: Cancellation) -> Future[Answer]:
+        outcome: Future[Answer] = Future()
+        self._running[outcome] = cancellation
+        outcome.add_done_callback(self._running.pop)
+        if self._is_exiting and threading.current_thread().daemon:
+            outcome.set_exception(
+                ReadCancelledError("the query was cancelled, because the program is ending")
+            )
+        else:
+            Workers(1, "crescando-query", is_daemon=True).submit(outcome, function)
+        return outcome
+
+    def _stop(self) -> None:
+        """Cancel the remaining queries; only daemon threads can still be waiting for them."""
+        self._is_exiting = True
+        running = self._running.copy()
+        for cancellation in running.values():
+            cancellation.cancel()
+        wait(running)
+
+
+_threads = _QueryThreads()
 
 
 class AnalyticQuery:
@@ -47,7 +84,6 @@ class AnalyticQuery:
         end_s = time.monotonic() + seconds
         cancellation = cancellation or Cancellation()
         worker, woken = Cancellation(), threading.Event()
-        outcome: Future[Answer] = Future()
 
         def execute(program: Program) -> Answer:
             duck = database()
@@ -57,22 +93,20 @@ class AnalyticQuery:
                 pages[0][0].position if pages else Position(0), names, duck.run(program, pages, worker)
             )
 
-        def work() -> None:
-            try:
-                outcome.set_result(self._compiled(desk, params, worker, seconds, execute))
-            except BaseException as error:  # noqa: BLE001  # Raised in the calling thread.
-                outcome.set_exception(error)
-            woken.set()
-
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
-        # The interpreter must not exit while the thread is inside DuckDB, so it is no daemon.
         try:
-            threading.Thread(target=work, name="crescando-query", daemon=False).start()
+            outcome = _threads.start(lambda: self._compiled(desk, params, worker, seconds, execute), worker)
+            outcome.add_done_callback(lambda _: woken.set())
             with cancellation.calling(woken.set):
                 if not woken.wait(seconds):
                     raise DeadlineError(f"the query did not complete within {seconds:g} s and was cancelled")
             cancellation.check()
             return outcome.result()
+        except ReadFailedError as error:
+            # DuckDB's own exit handler interrupts the queries that are still running.
+            if type(error.__cause__).__name__ == "InterruptException":
+                raise ReadCancelledError("the query was cancelled") from None
+            raise
         finally:
             worker.cancel()
 

@@ -1,0 +1,26 @@
+"""Copies of parameters that are used after the caller's call has returned."""
+
+from __future__ import annotations
+
+import copy
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.client.expressions.parameters import by_key
+
+
+def detached(params: Any) -> Params:
+    """Copy parameters together with their mutable values, such as the list of an IN."""
+    if params is None:
+        return ()
+    if type(params) in (tuple, list):
+        return tuple(map(_detached, params))
+    return {key: _detached(value) for key, value in by_key(params).items()}
+
+
+def _detached(value: Any) -> Any:
+    if isinstance(value, (bytearray, memoryview)):
+        return bytes(value)
+    if isinstance(value, (list, tuple, set)):
+        return list(map(_detached, value))
+    return copy.deepcopy(value) if hasattr(value, "shape") else value

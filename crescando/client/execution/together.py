@@ -1,0 +1,79 @@
+"""Reads that see one state, because no other operation lies between their log positions.
+
+The reads of one submission receive consecutive positions. A session can split them between two submissions,
+so the positions are verified and the reads repeated if necessary.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.client.execution.backend import Backend
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.errors import ConflictError, ReadCancelledError, RefusedError, StatementError
+from crescando.protocol.requests import ReadOutcome, Request, SchemaChanged
+
+ATTEMPTS = 16
+"""Attempts to place the reads of one statement at consecutive positions."""
+
+SCATTERED = (
+    "the reads of the statement were too large to run at one log position while other sessions were active; "
+    "pass fewer values, or run it again"
+)
+
+
+class TableChangedError(StatementError, SchemaChanged):
+    """A table was altered or dropped after its statement was planned."""
+
+    def __init__(self) -> None:
+        super().__init__("a table of the statement has changed; nothing was written, retry")
+
+
+def are_consecutive(positions: Sequence[int]) -> bool:
+    """Return whether no other operation lies between some log positions."""
+    return max(positions) - min(positions) < len(positions)
+
+
+class Together:
+    """The flight of several reads, for a `ReadHandle` that is waited for once."""
+
+    number = 0
+    _value = None
+
+    def __init__(self, backend: Backend, requests: Sequence[Request]) -> None:
+        self._backend, self._requests = backend, requests
+        self._sent: tuple[Pending, ...] = ()
+        self._is_cancelled = False
+
+    def done(self) -> bool:
+        """Return True, so that the handle waits through `outcome_steps`."""
+        return True
+
+    def cancel(self) -> None:
+        """Cancel the reads; any thread may call this."""
+        self._is_cancelled = True
+        if waiting := tuple(each for each in self._sent if not each.done()):
+            self._backend.cancel(waiting)
+
+    def outcome_steps(self) -> Steps[list[ReadOutcome]]:
+        """Send the reads and return their outcomes."""
+        for _ in range(ATTEMPTS):
+            sent = tuple(Pending() for _ in self._requests)
+            self._backend.submit_batch(self._requests, sent)
+            self._sent = sent
+            if self._is_cancelled:
+                self.cancel()
+                raise ReadCancelledError("the statement was cancelled")
+            yield from sent
+            try:
+                outcomes: list[ReadOutcome] = [each.result() for each in sent]
+            except (SchemaChanged, RefusedError) as error:
+                yield (refreshed := self._backend.refresh_catalog())
+                known = list(refreshed.result().values())
+                if isinstance(error, RefusedError) and all(x.schema in known for x in self._requests):
+                    raise
+                raise TableChangedError from None
+            if are_consecutive([each.position for each in outcomes]):
+                return outcomes
+        raise ConflictError(SCATTERED)
