@@ -2,7 +2,8 @@
 
 import pytest
 
-from crescando.client.sql import parsing, writes
+from crescando.client.binder import bind
+from crescando.client.sql import writes
 from crescando.client.sql.analytic.scalars import Scalars
 from tests.scale import scaled
 from tests.sql import differential, generator
@@ -39,9 +40,9 @@ def finds_difference(paths, servers, *fragments):
 
 
 def test_a_bug_in_every_path_is_found_by_postgresql(paths, postgres, monkeypatch):
-    monkeypatch.setattr(parsing, "grouped", lambda tokens, **_: list(tokens))
+    monkeypatch.setattr(bind, "_MIRRORED", {op: op for op in bind._MIRRORED})
 
-    assert "\n  postgresql: " in finds_difference(paths, [postgres], "DISTINCT", "= t.b IS NOT TRUE")
+    assert "\n  postgresql: " in finds_difference(paths, [postgres], "0 < t.m")
 
 
 def test_a_bug_in_duckdb_alone_is_found(paths, monkeypatch):

@@ -44,7 +44,7 @@ def deleted(store, table, where):
         ("price IN (SELECT avg(price) FROM t GROUP BY id)", [1, 2, 3]),
         ("nullif(price, (SELECT avg(price) FROM t)) IS NULL", [2]),
         ("long = (SELECT avg(long) FROM t)", [1, 2, 3]),
-        ("f = (SELECT avg(f) FROM t)", [1, 2, 3]),
+        ("f = (SELECT sum(f + (id - 2) * 1e17) FROM t)", [1, 2, 3]),
         ("price = price / 1", [1, 2, 3]),
         ("price + (SELECT 0.1) = 0.8", [1]),
         ("price = (SELECT count(*) FROM t) * 0.3", [3]),
@@ -116,6 +116,13 @@ def test_predicates_mean_the_same_in_the_table_api(store, where, ids):
             "SELECT corr(f, id), corr(id, f), regr_slope(id, f), regr_slope(f, id) FROM t",
             [(None, None, None, 0)],
         ),
+        ("SELECT (1 - r) * sum(price) FROM t, (VALUES (0.9)) v(r) GROUP BY 1 - r", [(Decimal("0.24"),)]),
+        (
+            "SELECT (id, 1) >= ALL (SELECT 2, NULL), (id, n) <> ANY (SELECT 3, 0), "
+            "(id, n) = ALL (SELECT 2, 0) FROM t ORDER BY id",
+            [(False, True, False), (None, True, True), (True, None, False)],
+        ),
+        ("SELECT sum(x), avg(x) FROM (VALUES (1e17), (1.5), (-1e17)) v(x)", [(1.5, 0.5)]),
         ("SELECT sum(x), avg(x) FROM (VALUES (1e300), (1e-300)) v(x)", [(1e300, 5e299)]),
         (
             "SELECT ok = TRUE NOTNULL, ok = TRUE NOT NULL, n > 0 ISNULL x FROM t WHERE id = 3",

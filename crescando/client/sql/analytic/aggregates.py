@@ -56,8 +56,9 @@ def _float_sum(name: str, x: str, call: Aggregate) -> str:
     fits = call("bool_and", f"{x} = 0 OR abs({x}) BETWEEN {_FLOAT_RANGE}")
     whole = call("sum", f"TRY_CAST(trunc({x}) AS BIGINT)")
     fraction = call("sum", f"TRY_CAST(({x} - trunc({x})) * pow(2, {_FRACTION_BITS}) AS HUGEINT)")
-    divisor = call("count", x) if name == "avg" else "1"
-    exact = f'"{QUOTIENT}"(CAST({whole} AS VARCHAR), CAST({fraction} AS VARCHAR), {divisor})'
+    exact = f'"{QUOTIENT}"(CAST({whole} AS VARCHAR), CAST({fraction} AS VARCHAR), 1)'
+    if name == "avg":
+        exact += f" / {call('count', x)}"  # The engine also divides the rounded sum.
     return f"CASE WHEN {fits} THEN {exact} ELSE {call(name, x)} END"
 
 

@@ -15,9 +15,10 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.parameters import Value
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.cancellation import Cancellation
+from crescando.client.sql.analytic.common_types import shared_field, shared_type
 from crescando.client.sql.analytic.extracts import Extract
 from crescando.client.sql.analytic.pushdown import Pushdown, Scan
-from crescando.client.sql.analytic.scalars import Context, Scalars, shared_field, shared_type
+from crescando.client.sql.analytic.scalars import Context, Scalars
 from crescando.client.sql.analytic.scope import Field, Query, Scope, Source, find_field
 from crescando.client.sql.analytic.terms import Callback, bounded
 from crescando.client.sql.parsing import Parsed

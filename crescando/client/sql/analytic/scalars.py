@@ -6,25 +6,26 @@ functions, types and errors are the same as in a single-table statement.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from datetime import datetime
 from itertools import compress
-from typing import Any, cast
+from typing import cast
 
 from crescando.client.binder.bind import Binder
-from crescando.client.data.constant import Constant, Numeral, scale_of
+from crescando.client.data.constant import Constant
 from crescando.client.expressions.exact import SCALE_MAX, compared
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Membership, Placeholder
 from crescando.client.expressions.interval import UNITS, parts_of, steps_of
-from crescando.client.expressions.parameters import UNBOUND, Value, current_time, settle
+from crescando.client.expressions.parameters import UNBOUND, Value, current_time
 from crescando.client.expressions.translate import Node
 from crescando.client.sql.analytic.aggregates import corrected
+from crescando.client.sql.analytic.common_types import are_decimals, literal_scale, settled, shared_type
 from crescando.client.sql.analytic.pushdown import Pushdown, Scan
 from crescando.client.sql.analytic.scope import Field, Query, Scope, find
-from crescando.client.sql.analytic.terms import FLOAT_DIGITS, Bindings, Writer, bounded, can_fail, sql_type
+from crescando.client.sql.analytic.terms import Bindings, Writer, bounded, can_fail, sql_type
 from crescando.client.sql.translate import AGGREGATES, COMPARISONS, StatementTranslator, is_constant_query
-from crescando.engine.statement.functions import TEMPORAL, aggregate_type, common_type
+from crescando.engine.statement.functions import aggregate_type, common_type
 from crescando.engine.statement.shape import Apply, Term
 from crescando.errors import TypeMismatchError, UnknownColumnError, counted
 from crescando.schema import DIGITS_MAX, ColumnDef, DataType, TableSchema
@@ -88,7 +89,7 @@ class Context:
         """Return the SQL of a value in the type that `shared_type` chose for it."""
         if value.constant is UNBOUND:
             return self.bindings.converted(value.sql, value.type, kind)
-        own, stored = _settled(value, kind)
+        own, stored = settled(value, kind)
         return self.bindings.converted(self.bindings.constant(own, stored), own, kind)
 
     def projected(self, query: Query, kinds: Sequence[DataType]) -> str:
@@ -100,47 +101,13 @@ class Context:
         return f"(SELECT {items} FROM ({query.sql}))"
 
 
-def shared_type(values: Sequence[Field], what: str) -> DataType:
-    """Return the type that holds all `values`, or raise `TypeMismatchError`."""
-    known = [each for each in values if each.constant is not None] or values
-    if _are_decimals(known):
-        known = [each.exact() for each in known]
-    near = min(known, key=lambda each: (each.constant is not UNBOUND, each.type is _STRING)).type
-    kinds = [each.type if each.constant is UNBOUND else _settled(each, near)[0] for each in known]
-    if all(kind in TEMPORAL for kind in kinds):
-        return next(k for k in (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ, DataType.DATE) if k in kinds)
-    if (shared := common_type(kinds)) is None:
-        listed = " and ".join(dict.fromkeys(kind.value for kind in kinds))
-        raise TypeMismatchError(f"{what} cannot combine {listed}; cast one of them")
-    return shared
-
-
-def shared_field(values: Sequence[Field], what: str) -> Field:
-    """Return the first of `values` as a column that holds them all."""
-    kind, known = shared_type(values, what), [each for each in values if each.constant is not None]
-    scales = [each.literal_scale if each.constant is UNBOUND else _scale(each.constant) for each in known]
-    is_literal = kind is _FLOAT and known and None not in scales
-    scale = max(cast(list[int], scales)) if is_literal else None
-    return Field(values[0].name, values[0].sql, kind, None, UNBOUND if known else None, scale)
-
-
-def _scale(constant: Value) -> int | None:
-    """Return the scale of a literal that can be recovered from a float64."""
-    if not (isinstance(constant, Numeral) or type(constant) is int):
-        return None
-    scale = scale_of(constant.exact) if isinstance(constant, Numeral) else 0
-    return scale if scale <= SCALE_MAX and abs(constant) < 10 ** (FLOAT_DIGITS - SCALE_MAX) else None
-
-
-def _are_decimals(values: Collection[Field]) -> bool:
-    """Check that some values are decimals, and that the only float columns are those of literals."""
-    floats = (each for each in values if each.type.is_float and each.constant is UNBOUND)
-    return any(each.type.is_decimal for each in values) and all(x.literal_scale is not None for x in floats)
-
-
-def _settled(value: Field, near: DataType) -> tuple[DataType, Any]:
-    constant = cast(Constant, value.constant)
-    return settle(constant if near.is_integer else compared(near, constant), near)
+def _row_comparison(op: str, left: Sequence[str], right: Sequence[str]) -> str:
+    *pairs, last = zip(left, right, strict=True)
+    sql = f" {op} ".join(last)
+    for a, b in reversed(pairs):
+        decided = "FALSE" if op == "=" else f"{a} {op.removesuffix('=')} {b}"
+        sql = f"({decided} OR {sql})" if op == "<>" else f"({decided} OR ({a} = {b} AND {sql}))"
+    return sql
 
 
 def _widened(value: Field) -> str:
@@ -253,9 +220,15 @@ class Scalars(StatementTranslator):
         op, args = expression.op, expression.args
         is_value = [op != "case" or n % 2 == 1 or n == len(args) - 1 for n in range(len(args))]
         operands = [x for arg in compress(args, is_value) for x in self._leaves_of(arg).values()]
-        is_exact = op not in ("and", "or") and (is_exact or _are_decimals(operands))
+        is_exact = op not in ("and", "or") and (is_exact or are_decimals(operands))
         adapted = (self._adapted(arg, is_exact=is_exact and x) for arg, x in zip(args, is_value, strict=True))
-        return Call(op, tuple(adapted), expression.target)
+        result = Call(op, tuple(adapted), expression.target)
+        if is_exact and op in ("+", "-", "*") and operands and all(x.literal_scale for x in operands):
+            # Converted as a whole, it still matches the same expression in GROUP BY.
+            kind = self._bound(result)[0].type
+            if kind.is_decimal and kind.scale <= SCALE_MAX:
+                return self._leaf(self._bound(expression)[0]._replace(literal_scale=kind.scale).exact())
+        return result
 
     def _bound(self, expression: Expr, *, is_predicate: bool = False) -> tuple[Field, Term]:
         leaves = self._leaves_of(expression)
@@ -270,7 +243,7 @@ class Scalars(StatementTranslator):
         stored = [slot.stored for slot in binder.slots]
         sql = Writer(self._context.bindings, [each.sql for each in leaves.values()], stored).write(term)
         constant = self._constant(expression)
-        scale = _scale(constant) if term.type is _FLOAT else None
+        scale = literal_scale(constant) if term.type is _FLOAT else None
         return Field("expression", sql, term.type, None, constant, scale), term
 
     def _condition(self, whole: Expr, scans: Sequence[Scan]) -> str:
@@ -299,7 +272,13 @@ class Scalars(StatementTranslator):
             kind = None if all(each.type.is_exact for each in pair) else shared_type(pair, operator)
             left.append(self._context.coerced(pair[0], kind or pair[0].type))
             kinds.append(kind or pair[1].type)
-        sql = f"(({', '.join(left)}) {operator} {self._context.projected(query, kinds)})"
+        rows = self._context.projected(query, kinds)
+        sql = f"(({', '.join(left)}) {operator} {rows})"
+        if len(left) > 1 and operator not in ("IN", "= ANY", "<> ALL"):
+            # DuckDB would compare the rows as structs, in which NULL is an ordinary value.
+            op, quantifier = operator.split()
+            test = _row_comparison(op, left, [each.sql for each in query.fields])
+            sql = f"(TRUE = {quantifier} (SELECT {test} FROM {rows}))"
         return self._leaf(Field(operator, sql, _BOOL))
 
     def _call(self, node: Node) -> Field:
