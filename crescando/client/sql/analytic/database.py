@@ -87,9 +87,8 @@ class Database:
         self._duckdb = duckdb
         self._callbacks: set[Callback] = set()
         self.root: Any = duckdb.connect(config=_CONFIG)
-        self.root.create_function(
-            QUOTIENT, quotient, ["VARCHAR", "VARCHAR", "BIGINT"], "DOUBLE", type="arrow"
-        )
+        *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
+        self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:

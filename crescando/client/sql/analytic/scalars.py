@@ -351,7 +351,8 @@ class Scalars(StatementTranslator):
         least, wanted, result = _SIGNATURES[name]
         if not least <= len(nodes) <= len(wanted):
             raise self._refusal(call, f"wrong number of arguments for {name}()")
-        values, kinds = [], []
+        values: list[Field] = []
+        kinds = []
         for node, kind in zip(nodes, wanted, strict=False):
             expression = self.expression(node)
             is_constant = values and name.startswith(_WITH_CONSTANT)
