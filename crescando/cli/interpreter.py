@@ -5,66 +5,28 @@ from __future__ import annotations
 import re
 import sys
 import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 from crescando import Answer, DataType, Session, TableSchema
 from crescando.cli.output import count_rows, print_data, print_table, printable
+from crescando.cli.scripts import keyword, read_script, script_name, split_commands
 from crescando.client.data.columns import text_column
 from crescando.client.sql.ddl import create_table_statement
-from crescando.client.sql.parsing import is_complete, split_statements
-from crescando.errors import StatementError, UnknownTableError
+from crescando.errors import CrescandoError, StatementError, UnknownTableError
 from crescando.types import Position
 
 COMMANDS = {
     ".help": ("", "Show this list"),
     ".tables": ("", "List the tables"),
     ".schema": ("[TABLE]", "Show CREATE TABLE for one table or all"),
+    ".read": ("FILE", "Run a script file"),
     ".mode": ("table|csv|json", "Set the output format"),
     ".maxrows": ("N", "Show at most N rows in table format; 0 for all"),
     ".timer": ("on|off", "Report the duration of each statement"),
     ".quit": ("", "Leave the shell; also .exit or Ctrl-D"),
 }
 _KEYS = "End a statement with a semicolon. Tab completes, Ctrl-R searches the history and Ctrl-C cancels."
-_DOT_LINE = re.compile(r"^[ \t]*(\.[A-Za-z].*)", re.MULTILINE)
-_KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
-
-
-def keyword(statement: str) -> str:
-    """Return a statement's first word in upper case."""
-    found = _KEYWORD.match(statement)
-    return found[1].upper() if found else ""
-
-
-def _sections(script: str) -> Iterator[tuple[str, str]]:
-    """Yield each run of SQL with the dot command after it, which is empty for the last run."""
-    start = 0
-    for found in _DOT_LINE.finditer(script):
-        # Inside a statement, string or comment, a leading dot is SQL.
-        if is_complete(f";{script[start : found.start()]}"):
-            yield script[start : found.start()], found[1].strip()
-            start = found.end()
-    yield script[start:], ""
-
-
-def is_ready(script: str) -> bool:
-    """Return whether the input ends outside any statement."""
-    *_, (sql, _) = _sections(script)
-    return is_complete(f";{sql}")
-
-
-def split_commands(script: str) -> Iterator[tuple[int, str]]:
-    """Yield the statements and dot commands of a script with their line numbers."""
-    line = 1
-    for sql, dot_command in _sections(script):
-        end = 0
-        for statement in split_statements(sql):
-            after = sql.index(statement, end) + len(statement)
-            line, end = line + sql.count("\n", end, after), after
-            yield line - statement.count("\n"), statement
-        line += sql.count("\n", end)
-        if dot_command:
-            yield line, dot_command
+_READ_DEPTH_MAX = 16
 
 
 def report(message: str) -> None:
@@ -83,14 +45,33 @@ class Interpreter:
     max_rows: int = 0
     timer: bool = False
     has_quit: bool = False
+    _read_depth: int = 0
 
     def execute(self, command: str) -> None:
         """Run one statement or dot command and print its result."""
-        if command.startswith("."):
+        if path := script_name(command):
+            self.run_file(path)
+        elif command.startswith("."):
             self._dot_command(command)
         else:
             self._statement(command)
         sys.stdout.flush()
+
+    def run_file(self, path: str) -> None:
+        """Run a script file up to its first error, which is raised with the file and line."""
+        if self._read_depth >= _READ_DEPTH_MAX:
+            raise StatementError(f"scripts are nested more than {_READ_DEPTH_MAX} deep; remove the cycle")
+        self._read_depth += 1
+        try:
+            for line, command in split_commands(read_script(path)):
+                try:
+                    self.execute(command)
+                except CrescandoError as error:
+                    raise StatementError(f"{path}, line {line}: {error}") from error
+                if self.has_quit:
+                    break
+        finally:
+            self._read_depth -= 1
 
     def schemas(self, timeout_s: float | None = None) -> dict[str, TableSchema]:
         """Return the current schemas, including changes by other sessions."""

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 
@@ -17,7 +17,8 @@ from prompt_toolkit.key_binding import KeyBindings, KeyPressEvent
 from prompt_toolkit.output import create_output
 
 from crescando import TableSchema, __version__
-from crescando.cli.interpreter import COMMANDS, Interpreter, is_ready, report, split_commands
+from crescando.cli.interpreter import COMMANDS, Interpreter, report
+from crescando.cli.scripts import is_ready, split_commands
 from crescando.client.sql.parsing import quote_name
 from crescando.errors import CrescandoError
 
@@ -100,8 +101,8 @@ def _enter(event: KeyPressEvent) -> None:
         event.current_buffer.newline(copy_margin=False)  # Indenting would alter a multi-line string.
 
 
-def interact(interpreter: Interpreter, banner: str) -> None:
-    """Read and execute commands until the user quits."""
+def interact(interpreter: Interpreter, banner: str, files: Sequence[str] = ()) -> None:
+    """Run the script files, then read and execute commands until the user quits."""
     report(f"crescando {__version__}. Enter .help for help.\n{banner}")
     keys, completer = KeyBindings(), SqlCompleter({})
     keys.add("enter", filter=~is_searching)(_enter)
@@ -115,6 +116,12 @@ def interact(interpreter: Interpreter, banner: str) -> None:
         key_bindings=keys,
         output=create_output(always_prefer_tty=True),
     )
+    try:
+        for path in files:
+            if not interpreter.has_quit:
+                interpreter.run_file(path)
+    except CrescandoError as error:
+        report(f"Error: {error}")
     while not interpreter.has_quit:
         try:
             with suppress(CrescandoError):  # Completion keeps the old names while the store is unreachable.

@@ -5,6 +5,7 @@ from __future__ import annotations
 import argparse
 import io
 import os
+import re
 import sys
 from contextlib import ExitStack
 
@@ -27,7 +28,7 @@ def add_to(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
         "statements",
         nargs="*",
         metavar="SQL",
-        help="statements separated by semicolons; omit them or pass - to read standard input",
+        help="statements separated by semicolons, or a .sql file; omit them or pass - to read standard input",
     )
     sql.set_defaults(run=_sql)
     shell = commands.add_parser(
@@ -35,8 +36,12 @@ def add_to(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> Non
         help="start an interactive SQL shell",
         description="Start an interactive SQL shell. Redirected input runs as with 'crescando sql'.",
     )
+    shell.add_argument("scripts", nargs="*", metavar="FILE", help="script files to run before the prompt")
     shell.set_defaults(run=_shell, statements=[])
     for command in (sql, shell):
+        command.add_argument(
+            "-f", "--file", action="append", default=[], help="a script file to run first (repeatable)"
+        )
         add_target(command, required=False)
         modes = command.add_mutually_exclusive_group()
         for mode, form in (("json", "a JSON array of objects, on one line"), ("csv", "CSV with a header")):
@@ -74,25 +79,44 @@ def _prepare_output(parsed: argparse.Namespace) -> None:
         sys.stdout.reconfigure(errors="backslashreplace")
 
 
-def _read_input() -> str:
-    try:
-        return sys.stdin.buffer.read().decode("utf-8-sig")
-    except UnicodeDecodeError as error:
-        raise SpecError(f"standard input is not valid UTF-8 at byte {error.start}; convert it") from None
+def _is_file_name(argument: str) -> bool:
+    """Return whether an argument names a script. A file that is named like a statement does not count."""
+    if os.path.isfile(argument):
+        return os.sep in argument or argument.lower().endswith(".sql")
+    return re.fullmatch(r"(?i)(?!--)[^\s;'\"]+\.sql", argument) is not None
+
+
+def _commands(parsed: argparse.Namespace) -> list[tuple[str, str]]:
+    """Return every command to run, after the prefix that locates it in an error message."""
+    from crescando.cli.scripts import read_script, split_commands
+
+    inputs = [(each, True) for each in parsed.file]
+    inputs += [(each, each == "-" or _is_file_name(each)) for each in parsed.statements]
+    found = [
+        (given if is_file and given != "-" else "", line, command)
+        for given, is_file in inputs or [("-", True)]
+        for line, command in split_commands(read_script(given) if is_file else given)
+    ]
+    commands = []
+    for number, (path, line, command) in enumerate(found, 1):
+        place = f"statement {number} (line {line}): " if len(found) > 1 else ""
+        commands.append((f"{path}, line {line}: " if path else place, command))
+    return commands
 
 
 def _sql(parsed: argparse.Namespace) -> int:
-    from crescando.cli.interpreter import Interpreter, keyword, report, split_commands
+    from crescando.cli.interpreter import Interpreter, report
+    from crescando.cli.scripts import creates_table
     from crescando.warming import VARIABLE
 
-    if not parsed.statements and sys.stdin.isatty():
+    if not (parsed.statements or parsed.file) and sys.stdin.isatty():
         raise SpecError(
-            "no SQL was given; pass it as an argument or on standard input, or use 'crescando shell'"
+            "no SQL was given; pass it as an argument, with --file or on standard input, "
+            "or use 'crescando shell'"
         )
-    scripts = [_read_input() if each == "-" else each for each in parsed.statements or ["-"]]
-    commands = [each for script in scripts for each in split_commands(script)]
+    commands = _commands(parsed)
     _prepare_output(parsed)
-    creates = any(keyword(command) == "CREATE" for _, command in commands)
+    creates = any(creates_table(command, set()) for _, command in commands)
     with ExitStack() as stack:
         if len(commands) <= SHORT_SCRIPT and VARIABLE not in os.environ:
             os.environ[VARIABLE] = "numpy"
@@ -100,11 +124,10 @@ def _sql(parsed: argparse.Namespace) -> int:
         store = stack.enter_context(open_target(parsed, create=creates))
         interpreter = Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows)
         status = 0
-        for number, (line, command) in enumerate(commands, 1):
+        for place, command in commands:
             try:
                 interpreter.execute(command)
             except CrescandoError as error:
-                place = f"statement {number} (line {line}): " if len(commands) > 1 else ""
                 report(f"crescando: {place}{error}")
                 status = 2
             if status or interpreter.has_quit:
@@ -117,7 +140,9 @@ def _sql(parsed: argparse.Namespace) -> int:
 
 
 def _shell(parsed: argparse.Namespace) -> int:
+    parsed.file = [*parsed.file, *parsed.scripts]
     if not sys.stdin.isatty():
+        parsed.statements = ["-"]
         return _sql(parsed)
     from crescando.cli.interpreter import Interpreter
     from crescando.cli.shell import interact
@@ -130,5 +155,7 @@ def _shell(parsed: argparse.Namespace) -> int:
         banner = f"Connected to {parsed.db}."
     _prepare_output(parsed)
     with open_target(parsed, create=True) as store:
-        interact(Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows, timer=True), banner)
+        interact(
+            Interpreter(store, parsed.mode, parsed.raw, parsed.max_rows, timer=True), banner, parsed.file
+        )
     return 0

@@ -9,9 +9,10 @@ from rich.cells import cell_len
 
 import crescando
 from crescando.certificates import Authority
-from crescando.cli.interpreter import Interpreter, is_ready, split_commands
+from crescando.cli.interpreter import Interpreter
 from crescando.cli.main import main
 from crescando.cli.output import table_lines
+from crescando.cli.scripts import is_ready, split_commands
 
 SETUP = "CREATE TABLE t (id INT PRIMARY KEY, s TEXT); INSERT INTO t VALUES (1, '=a;b'), (20, NULL);"
 QUERY = "SELECT * FROM t ORDER BY id"
@@ -208,3 +209,31 @@ def test_wide_results_fit_and_lose_nothing():
         lines = list(table_lines(table.select(), 1, 41))
     assert max(map(cell_len, lines)) <= 41
     assert ("".join(lines).count("東"), "".join(lines).count("x")) == (100, 190)
+
+
+@pytest.mark.parametrize(
+    "arguments",
+    [["sql", "a b.sql"], ["sql", "-f", "a b.sql"], ["sql", ".read 'a b.sql'"], ["shell", "a b.sql"]],
+)
+def test_script_file_stops_at_an_error_with_its_file_and_line(cli, tmp_path, arguments):
+    (tmp_path / "a b.sql").write_text(f"{SETUP}\n.read inner\nDELETE FROM t;", encoding="utf-16")
+    (tmp_path / "inner").write_text("SELECT count(*) AS n FROM t;\r\n\r\nSELECT nope FROM t;")
+    status, out, err = cli(*arguments, "--csv", "--db", "db")
+    assert (status, out) == (2, "n\n2\n")
+    assert "a b.sql, line 2: inner, line 3: " in err
+    assert cli("sql", "--csv", "--db", "db", "SELECT count(*) AS n FROM t")[1] == "n\n2\n"
+
+
+def test_missing_and_cyclic_scripts(cli, tmp_path):
+    assert "cannot read the script no.sql" in cli("sql", "no.sql")[2]
+    (tmp_path / "loop.sql").write_text(".read loop.sql")
+    assert "nested more than 16 deep" in cli("sql", "loop.sql")[2]
+
+
+def test_comments_nest(cli):
+    script = "SELECT '/*' /* a /* b */ c */;\n/* x\n/* y */;\n.quit\nDELETE FROM t;\n*/ -- /*\nSELECT 2"
+    assert [(line, each.split()[1]) for line, each in split_commands(script)] == [(1, "'/*'"), (7, "2")]
+    assert not is_ready("/* a /* b */ SELECT 1;")
+    status, _, err = cli("sql", stdin=f"{SETUP} /* a /* b */ DELETE FROM t;".encode())
+    assert status == 2
+    assert "no closing */" in err

@@ -1,0 +1,109 @@
+"""Reading scripts and splitting them into statements and dot commands."""
+
+from __future__ import annotations
+
+import codecs
+import os
+import re
+import sys
+from collections.abc import Iterator
+from contextlib import suppress
+
+from crescando.client.sql.parsing import is_complete, split_statements
+from crescando.errors import SpecError
+
+_DOT_LINE = re.compile(r"^[ \t]*(\.[A-Za-z].*)", re.MULTILINE)
+_KEYWORD = re.compile(r"(?:[\s(]|--[^\n]*|/\*.*?\*/)*+(\w*)", re.DOTALL)
+_OPAQUE = re.compile(r"""(?m)'[^']*'?|"[^"]*"?|--[^\r\n]*|^[ \t]*\.read\s.*|/\*""")
+_COMMENT_MARK = re.compile(r"/\*|\*/")
+
+
+def read_script(path: str) -> str:
+    """Return the content of a file, or of standard input for ``-``."""
+    name = "standard input" if path == "-" else path
+    try:
+        if path == "-":
+            data = sys.stdin.buffer.read()
+        else:
+            with open(os.path.expanduser(path), "rb") as file:
+                data = file.read()
+    except (OSError, ValueError) as error:
+        raise SpecError(f"cannot read the script {name}: {getattr(error, 'strerror', error)}") from None
+    encoding = "UTF-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "UTF-8"
+    try:
+        return data.decode(encoding).removeprefix("\ufeff")
+    except UnicodeDecodeError as error:
+        raise SpecError(f"{name} is not valid {encoding} at byte {error.start}; convert it") from None
+
+
+def script_name(command: str) -> str | None:
+    """Return the file of a ``.read`` command."""
+    found = re.fullmatch(r"""(?i)\.read\s+(["']?)([^;\s].*?)\1[;\s]*""", command)
+    return found[2] if found else None
+
+
+def keyword(statement: str) -> str:
+    """Return a statement's first word in upper case."""
+    found = _KEYWORD.match(statement)
+    return found[1].upper() if found else ""
+
+
+def creates_table(command: str, seen: set[str]) -> bool:
+    """Return whether a command, or a script that it reads, has a CREATE statement."""
+    if (path := script_name(command)) is None:
+        return keyword(command) == "CREATE"
+    if path in seen:
+        return False
+    seen.add(path)
+    if not os.path.isfile(os.path.expanduser(path)):
+        return os.path.exists(path)  # A pipe can be read only once.
+    with suppress(SpecError):  # Reported when the command runs.
+        return any(creates_table(each, seen) for _, each in split_commands(read_script(path)))
+    return False
+
+
+def _unnested(script: str) -> str:
+    """Replace the marks of inner comments with spaces. Block comments nest, as in standard SQL."""
+    pieces, copied, at = [], 0, 0
+    while found := _OPAQUE.search(script, at):
+        at, depth = found.end(), int(found[0] == "/*")
+        while depth:
+            if (mark := _COMMENT_MARK.search(script, at)) is None:
+                at = len(script)
+                break
+            at, depth = mark.end(), depth + (1 if mark[0] == "/*" else -1)
+            if depth:
+                pieces.append(script[copied : mark.start()])
+                copied = at
+    return "  ".join([*pieces, script[copied:]])
+
+
+def _sections(script: str) -> Iterator[tuple[str, str]]:
+    """Yield each run of SQL with the dot command after it, which is empty for the last run."""
+    script, start = _unnested(script), 0
+    for found in _DOT_LINE.finditer(script):
+        # Inside a statement, string or comment, a leading dot is SQL.
+        if is_complete(f";{script[start : found.start()]}"):
+            yield script[start : found.start()], found[1].strip()
+            start = found.end()
+    yield script[start:], ""
+
+
+def is_ready(script: str) -> bool:
+    """Return whether the input ends outside any statement."""
+    *_, (sql, _) = _sections(script)
+    return is_complete(f";{sql}")
+
+
+def split_commands(script: str) -> Iterator[tuple[int, str]]:
+    """Yield the statements and dot commands of a script with their line numbers."""
+    line = 1
+    for sql, dot_command in _sections(script):
+        end = 0
+        for statement in split_statements(sql):
+            after = sql.index(statement, end) + len(statement)
+            line, end = line + sql.count("\n", end, after), after
+            yield line - statement.count("\n"), statement
+        line += sql.count("\n", end)
+        if dot_command:
+            yield line, dot_command
