@@ -18,13 +18,18 @@ from crescando.cli.output import count_rows, printable
 from crescando.cli.target import add_target, open_target
 
 _FORMATS = ("csv", "tsv", "jsonl", "parquet")
+_LOADED = (*_FORMATS, "json", "xlsx", "arrow", "feather")
 
 
 def add_to(commands: Any) -> None:
     """Add the commands to a parser."""
-    summary = "a CSV, TSV, JSON Lines or Parquet file into a table, atomically"
+    summary = "CSV, TSV, JSON, xlsx, Parquet or Arrow files into a table, atomically"
     load = commands.add_parser("load", help=f"load {summary}", description=f"Load {summary}.")
-    load.add_argument("file", metavar="FILE", help="the file, which may be compressed; - for standard input")
+    load.add_argument(
+        "file",
+        metavar="FILE",
+        help="a file, which may be compressed, a folder or a quoted pattern; - for standard input",
+    )
     add_target(load)
     load.add_argument("--table", metavar="NAME", required=True, help="the table; it is created if missing")
     load.add_argument("--json", action="store_true", help="print the report as one JSON object")
@@ -40,7 +45,10 @@ def add_to(commands: Any) -> None:
             help="on a duplicate key: load nothing (default), keep the earlier row, or replace it",
         ),
         add("--ignore", **names, help="columns of the file to omit"),
-        override("--format", choices=_FORMATS, help="the file format"),
+        add("--sheet", metavar="NAME", help="the name or number of a workbook's sheet (default: the first)"),
+        override("--records", metavar="PATH", help="where the rows of a JSON document are, as in data.items"),
+        override("--orient", choices=("rows", "columns", "single"), help="what a JSON object's members are"),
+        override("--format", choices=_LOADED, help="the file format"),
         override("--encoding", metavar="NAME", help="the character encoding, such as cp1251"),
         override("--delimiter", metavar="CHAR", help="the field separator: one character, or 'tab'"),
         override("--quote", metavar="CHAR", default='"', help="the quote character; empty for none"),
@@ -52,9 +60,9 @@ def add_to(commands: Any) -> None:
         override("--decimal", metavar="CHAR", help="the decimal separator: a point or a comma"),
         override("--date-order", choices=("dmy", "mdy"), help="how to read 03/04/2024"),
         override("--timezone", metavar="ZONE", help="the time zone of timestamps without an offset"),
-        override("--raw", action="store_true", help="keep names, spaces, apostrophes and empty rows"),
+        override("--raw", action="store_true", help="keep names, spaces, apostrophes and all rows"),
     ]
-    override("--type", metavar="COLUMN=TYPE", **pairs, help="a column's type (repeatable)")
+    override("--type", metavar="COLUMN=TYPE", **pairs, help="a column's SQL type (repeatable)")
     override("--date-format", metavar="COLUMN=FORMAT", **pairs, help="a strptime format (repeatable)")
     load.set_defaults(run=_load, options=[option.dest for option in options])
 

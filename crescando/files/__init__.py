@@ -1,7 +1,8 @@
-"""Loading and exporting CSV, TSV, JSON Lines and Parquet files.
+"""Loading and exporting files.
 
-A load passes through `source` (decompression and decoding), a reader (`delimited` with `layout`,
-`jsonlines` or `parquet`), `inference` (with `numbers` and `dates`) and `load`. `export` is the inverse.
+`dataset` lists the files of a load, and `source` decompresses and decodes each. Readers of strings
+(`delimited` and `workbook` with `layout`, `jsonlines`, `documents`) feed `inference` (with `numbers` and
+`dates`); `columnar` reads Parquet and Arrow with `casts`. `load` stages the rows. `export` is the inverse.
 This package imports pyarrow, so other packages import it inside functions.
 """
 

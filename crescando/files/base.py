@@ -4,14 +4,16 @@ from __future__ import annotations
 
 import re
 import unicodedata
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, Protocol
 
 import numpy as np
+import pyarrow as pa
 import pyarrow.compute as pc
 from numpy.typing import NDArray
 
+from crescando.errors import FileError
 from crescando.schema import DataType
 
 Mask = NDArray[np.bool_]
@@ -29,6 +31,9 @@ FORMULA = "'*(?:[\t\r\n]|[ \xa0]*[-=+@－＝＋＠])"
 """The start of a string that export prefixes with an apostrophe. ``'*`` makes that reversible."""
 
 TOTAL = r"(?i:(?:grand |sub-?)?total[se]?|totaal|sum|summe|gesamt(?:summe|ergebnis)?|insgesamt) ?:?"
+
+FILE_STRIDE = 1 << 40
+"""In a load of several files, line n of file i has the number ``i * FILE_STRIDE + n``."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,6 +55,9 @@ class Options:
     date_formats: Mapping[str, str]
     timezone: str | None
     raw: bool
+    sheet: str | int | None
+    records: str | None
+    orient: str | None
 
 
 @dataclass(slots=True)
@@ -58,6 +66,27 @@ class Findings:
 
     notes: dict[object, str] = field(default_factory=dict)
     warnings: dict[object, str] = field(default_factory=dict)
+    unit: str = "line"
+    files: list[str] = field(default_factory=list)
+    """The files of a folder or pattern; empty for a single file."""
+
+    def place(self, line: int) -> str:
+        """Describe a line number of a `Batch`."""
+        index, line = divmod(line, FILE_STRIDE)
+        return (f"{self.files[index]}, " if self.files else "") + f"{self.unit} {line}"
+
+    def locate(self, error: FileError) -> FileError:
+        """Replace the line number of a `Batch` in an error with the file and its own line."""
+        error.unit = self.unit
+        if self.files and error.line and not error.path:
+            index, error.line = divmod(error.line, FILE_STRIDE)
+            error.path = self.files[index]
+        return error
+
+    def warn(self, message: FileError) -> None:
+        """Add a warning about a line or column."""
+        string = str(self.locate(message))
+        self.warnings[string] = string
 
 
 class Cells(NamedTuple):
@@ -66,6 +95,18 @@ class Cells(NamedTuple):
     values: Any
     quoted: Mask
     codes: Indices
+    as_written: Callable[[], Cells] | None = None
+    """Reads the fields again, if the reader has normalized their numbers."""
+
+    @classmethod
+    def of(cls, fields: list[tuple[str, bool]]) -> Cells:
+        """Encode each row's string and whether it is quoted."""
+        codes = {each: code for code, each in enumerate(dict.fromkeys(fields))}
+        return cls(
+            pa.array([value for value, _ in codes], pa.string()),
+            np.array([quoted for _, quoted in codes], np.bool_),
+            np.fromiter(map(codes.__getitem__, fields), np.int32, len(fields)),
+        )
 
     def first(self, chosen: Indices) -> tuple[int, str]:
         """Return the first row that has one of the chosen values, and that value."""
@@ -80,6 +121,25 @@ class Batch(NamedTuple):
 
     columns: dict[str, Any]
     lines: Indices
+
+
+class Input(Protocol):
+    """The rows of a load. Each batch passes through `observe`, `decide` and `convert`."""
+
+    def batches(self) -> Iterator[Batch]:
+        """Yield all rows from the start."""
+
+    def observe(self, batch: Batch) -> Batch:
+        """Take note of a batch, and return it in the form that `convert` takes."""
+
+    def decide(self) -> tuple[dict[str, DataType], bool]:
+        """Return the types for the rows so far, and whether batches converted earlier are still correct."""
+
+    def convert(self, batch: Batch) -> Batch:
+        """Return an observed batch as Arrow arrays."""
+
+    def report(self) -> None:
+        """Add the final decisions to the findings."""
 
 
 def as_numpy(array: Any) -> NDArray[Any]:

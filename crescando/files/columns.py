@@ -18,10 +18,13 @@ class Columns:
     def __init__(self, table: str, existing: TableSchema | None, options: Options) -> None:
         self.table, self.existing, self._options = table, existing, options
         self.targets: dict[str, str | None] = {}
+        self.repeated: set[str] = set()
+        """The columns that were offered again after their registration."""
 
     def add(self, names: Collection[str]) -> list[str]:
         """Register columns, and return those that are new and not ignored."""
         new = [name for name in names if name not in self.targets]
+        self.repeated.update(self.targets.keys() & names)
         self.targets |= dict.fromkeys(new)
         if len(self.targets) > COLUMNS_MAX:
             raise FileError(f"there are more than {COLUMNS_MAX:,} columns; split the file")
@@ -59,11 +62,11 @@ class Columns:
             return not self.existing.column(self.targets[name] or name).nullable
         return any(find_name(key, self.targets) == name for key in self._options.key)
 
-    def schema(self, types: Mapping[str, DataType], is_empty: bool = False) -> TableSchema:
+    def schema(self, types: Mapping[str, DataType], is_empty: bool) -> TableSchema:
         """Return the schema of the table, given the types of the file's columns."""
         options = self._options
         if self.existing and is_empty and not self.targets:
-            return self.existing  # JSON Lines without rows has no names either.
+            return self.existing  # JSON without rows has no names either.
         if not types:
             raise FileError("there are no columns to load; check the file and --ignore")
         named = {"key": options.key, "type": options.types, "date-format": options.date_formats}

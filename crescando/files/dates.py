@@ -11,8 +11,9 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
-from crescando.files.base import Indices, as_numpy, matches
+from crescando.files.base import Indices, Mask, as_numpy, matches
 
 KINDS = ("date", "naive", "zoned")
 """Every recognized value has one of these forms.
@@ -31,14 +32,17 @@ TOO_PRECISE = "is more precise than a timestamp, which stores microseconds (6 fr
 
 _DAY = r"[1-8]\d{3}-\d\d-\d\d"
 _CLOCK = r"[T ]\d\d:\d\d(?::\d\d(?:\.\d{1,6})?)?"
+_OFFSET = r"[-+](?:0\d|1[0-5])(?::?[0-5]\d)?"
+"""No zone has ever been 16 hours from UTC."""
+
 _ISO = {
     "date": (_DAY, None),
     "naive": (_DAY + _CLOCK, None),
-    "zoned": (_DAY + _CLOCK + r"(?:Z|[-+]\d\d(?::?\d\d)?)", "UTC"),
+    "zoned": (_DAY + _CLOCK + f"(?:Z|{_OFFSET})", "UTC"),
 }
 _TIME = (
     r"(?:(?:T|,? +)(?P<hour>\d\d?):(?P<minute>\d\d)(?::(?P<second>\d\d)(?:[.,](?P<fraction>\d{1,6})0*)?)?"
-    r"(?:[ \u202f]?(?P<half>[AP]M))? ?(?P<zone>Z|UTC|GMT|[-+]\d\d(?::?[0-5]\d)?)?)?"
+    rf"(?:[ \u202f]?(?P<half>[AP]M))? ?(?P<zone>Z|UTC|GMT|{_OFFSET})?)?"
 )
 _WEEKDAY = r"(?:(?:Mon|Tue|Wed|Thu|Fri|Sat|Sun)[a-z]*,? )?"
 _SPELLINGS = [
@@ -84,6 +88,27 @@ def recognize(strings: Any, pattern: str | None) -> tuple[dict[str, Indices], In
     return {name: np.array(indices) for name, indices in forms.items()}, micros
 
 
+def offset_shapes(strings: Any) -> dict[str, Mask]:
+    """Classify zoned values by whether their offset can also be the end of a range, as in 09:00-10:00."""
+    found = pc.extract_regex(strings, r"[ T](?P<start>\d\d?:\d\d)(?: ?[AaPp][Mm])? ?-(?P<end>\d\d:\d\d)$")
+    start, end = (pc.utf8_lpad(each.fill_null(""), 5, "0") for each in found.flatten())
+    is_range, ascends = as_numpy(found.is_valid()), as_numpy(pc.less(start, end))
+    is_range = is_range & ~matches(strings, r".*\dT\d.*")
+    return {"offset": ~is_range, "time range": is_range & ascends, "overnight": is_range & ~ascends}
+
+
+def format_doubt(pattern: str, timezone: str | None) -> str:
+    """Return how ``strptime`` would silently misread values with a format, or an empty string."""
+    codes, literal = set(re.findall("%(.)", pattern)), re.sub("%.", " ", pattern)
+    if codes and codes.isdisjoint("YyGcx"):
+        return "has no year, so the year is 1900; add %Y, or omit the option"
+    if ("I" in codes) != ("p" in codes):
+        return "distinguishes morning and afternoon only with both %I and %p; use them, or %H"
+    if timezone not in (None, "UTC") and codes.isdisjoint("zZ") and re.search(r"\b(Z|UTC|GMT)\b", literal):
+        return f"spells out UTC, but the values were read in {timezone}; use %Z"
+    return ""
+
+
 def localize(micros: Indices, zone: str | None) -> Indices:
     """Convert local times to UTC. Raises ValueError for a time that a clock change skips or repeats."""
     if zone in (None, "UTC"):
@@ -105,6 +130,15 @@ def _micros(moment: datetime) -> int:
 
 
 def _parse_as(string: str, pattern: str) -> tuple[list[str], list[datetime]]:
+    if "Z" in (codes := re.findall("%(.)", pattern)):
+        # strptime discards the name. Names other than UTC's are ambiguous without an offset.
+        names = re.findall("[A-Z]+", string) if "z" in codes else ["UTC", "GMT", "Z"]
+        for name in names:
+            with suppress(ValueError):
+                named = "".join(name if x == "%Z" else x for x in re.split("(%.)", pattern))
+                moment = datetime.strptime(string, named)
+                return ["zoned"], [moment if moment.tzinfo else moment.replace(tzinfo=UTC)]
+        raise ValueError
     moment = datetime.strptime(string, pattern)
     return ["zoned" if moment.tzinfo else "naive" if re.search("%[HIMSfXc]", pattern) else "date"], [moment]
 

@@ -19,7 +19,6 @@ from pyarrow import csv
 from crescando.errors import FileError, counted
 from crescando.files.base import (
     SPACES,
-    TOTAL,
     Batch,
     Cells,
     Findings,
@@ -29,14 +28,15 @@ from crescando.files.base import (
     as_numpy,
     shown,
 )
-from crescando.files.layout import detect, quoted_field
-from crescando.files.source import RECORD_BYTES_MAX, Source, count_lines
+from crescando.files.layout import STRAY_QUOTE, detect, quoted_field
+from crescando.files.rows import check_totals, filtered, without_headers
+from crescando.files.source import RECORD_BYTES_MAX, Block, Source, count_lines, line_ends, pieces
 
 # Neither byte occurs in UTF-8.
 _QUOTED = b"\xff"
 _NUL = b"\xfe"
 
-_FOOTER_ROWS = 10
+_BACKSLASH = "; a backslash does not escape a quote, so in Spark write with .option('escape', '\"')"
 _SAMPLE_BYTES = 1 << 20
 _NONE = np.zeros(0, np.int64)
 
@@ -92,9 +92,7 @@ class _Scan:
 
     @cached_property
     def _line_ends(self) -> Indices:
-        feeds, returns = self._bytes == 10, self._bytes == 13
-        returns[:-1] &= ~feeds[1:]
-        return np.flatnonzero(feeds | returns)
+        return line_ends(self._bytes)
 
     @cached_property
     def starts(self) -> Indices:
@@ -110,6 +108,10 @@ class _Scan:
         delimiters = np.flatnonzero(self._bytes == ord(self._delimiter))
         delimiters = delimiters[self._is_outside(delimiters)]
         return np.diff(np.searchsorted(delimiters, self.starts), append=len(delimiters)) + 1
+
+    def are_blank(self) -> Mask:
+        """Return which records consist of a line end only."""
+        return np.asarray(np.isin(self._bytes[self.starts[:-1]], (10, 13)))
 
     def marked(self, kept: Mask | None = None) -> Any:
         """Return the kept records with `_QUOTED` after each opening quote and no padding around quotes."""
@@ -136,19 +138,16 @@ class DelimitedReader:
             head += block.data
             if block.is_last:
                 head = self._without_footer(head)
-            if len(head) >= _SAMPLE_BYTES:
+            if len(head) >= RECORD_BYTES_MAX or len(head.lstrip()) >= _SAMPLE_BYTES:
                 break
         self.layout = detect(head, default, known, options, findings)
 
     def batches(self) -> Iterator[Batch]:
         """Yield all rows from the start of the file."""
-        layout, rest, skip = self.layout, b"", self.layout.start
+        layout, rest = self.layout, b""
         n_empty, last = 0, None
-        for data, line, is_last in self._source.blocks():
-            line += count_lines(data[:skip]) - count_lines(rest)
-            data, skip = rest + data[skip:], max(0, skip - len(data))
-            if is_last:
-                data = self._without_footer(data)
+        for data, line, is_last in self._blocks():
+            data, line = rest + data, line - count_lines(rest)
             if data and not data.endswith((b"\n", b"\r")):
                 data += b"\n"
             scan = _Scan(data, line, layout.delimiter, self._options.quote)
@@ -157,18 +156,34 @@ class DelimitedReader:
             if rest and (is_last or not scan.is_open or len(rest) > RECORD_BYTES_MAX):
                 raise FileError(
                     "the quote that opens this field is not closed at the end of a field; close it and "
-                    "double any quote inside it, or specify --quote '' if quotes are ordinary characters",
+                    "double any quote inside it, or specify --quote '' if quotes are ordinary characters"
+                    + _BACKSLASH
+                    * (b'\\"' in rest),
                     int(scan.lines(scan.fault)),
                     layout.names[min(scan.widths()[-1], len(layout.names)) - 1],
                 )
             if n_empty := n_empty + n_records - len(batch.lines):
                 self._findings.notes["empty"] = f"skipped {counted(n_empty, 'empty row')}"
+            if not self._options.raw:
+                batch = without_headers(batch, layout, self._findings)
             last = batch if len(batch.lines) else last
             if is_last and last and self._options.skip_footer is None:
-                for index in range(-min(_FOOTER_ROWS, len(last.lines)), 0):
-                    self._check_totals(last, index)
+                check_totals(last, not layout.quotes_all, self._findings)
             if len(batch.lines):
                 yield batch
+
+    def _blocks(self) -> Iterator[Block]:
+        """Yield the lines between the header and the footer."""
+        skip = self.layout.start
+        for data, line, is_last in self._source.blocks():
+            line += count_lines(data[:skip])
+            data, skip = data[skip:], max(0, skip - len(data))
+            data = self._without_footer(data) if is_last else data
+            n_left = len(data)
+            for piece in pieces(data):
+                n_left -= len(piece)
+                yield Block(piece, line, is_last and not n_left)
+                line += count_lines(piece)
 
     def _without_footer(self, data: bytes) -> bytes:
         for _ in range(self._options.skip_footer or 0):
@@ -179,18 +194,19 @@ class DelimitedReader:
 
     def _parse(self, scan: _Scan) -> tuple[Batch, int]:
         """Return the rows that are not empty, and the number of records."""
-        # Without `raw`, blank lines are dropped below with the other empty rows.
-        kept = self._regular_records(scan) if self._options.raw else None
+        # Arrow would store a value per column for each blank line.
+        has_blanks = scan.data[:1] in b"\r\n" or any(x in scan.data for x in (b"\n\n", b"\n\r", b"\r\r"))
+        kept = self._regular_records(scan) if self._options.raw or has_blanks else None
         try:
             arrays = self._read(scan.marked(kept))
         except pa.ArrowInvalid:
             kept = self._regular_records(scan)
             arrays = self._read(scan.marked(kept))
-        n_records = count_lines(scan.data)
+        n_records, has_breaks = count_lines(scan.data), False
         lines = np.arange(scan.line, scan.line + n_records)
         if len(arrays[0]) != n_records:
             borders = scan.lines(scan.starts)
-            if len(long := borders[:-1][np.diff(borders) > 1]):
+            if has_breaks := bool(len(long := borders[:-1][np.diff(borders) > 1])):
                 self._findings.notes.setdefault("breaks", f"fields with line breaks: first on line {long[0]}")
             lines, n_records = borders[:-1] if kept is None else borders[:-1][kept], len(borders) - 1
         is_marked = b"\0" in scan.data or self._options.quote.encode() in scan.data
@@ -202,9 +218,27 @@ class DelimitedReader:
             blank = as_numpy(pc.binary_length(pc.utf8_trim(cells.values, SPACES))) == 0
             is_padding = self.layout.quotes_all and len(columns) > 1
             empty &= (blank if is_padding else blank & ~cells.quoted)[cells.codes]
-        if empty.any():
-            lines, columns = lines[~empty], [_filtered(cells, ~empty) for cells in columns]
-        return Batch(dict(zip(self.layout.names, columns, strict=True)), lines), n_records
+        batch = Batch(dict(zip(self.layout.names, columns, strict=True)), lines)
+        if has_breaks:
+            self._check_quotes(batch)
+        # Writers spell a row of NULL as empty fields, which in a single column is a blank line.
+        if len(doubtful := lines[empty]):
+            problem = "is empty and was skipped, like any such row; if they are rows of NULL, specify --raw"
+            self._findings.warnings.setdefault("empty", f"line {doubtful[0]} {problem}")
+        return filtered(batch, ~empty) if empty.any() else batch, n_records
+
+    def _check_quotes(self, batch: Batch) -> None:
+        """Warn about a field that has as many delimiters per line break as a row, as between stray quotes."""
+        delimiter, per_row = self.layout.delimiter, len(batch.columns) - 1
+        for name, cells in batch.columns.items():
+            breaks = as_numpy(pc.count_substring_regex(cells.values, r"[\r\n]+"))
+            found = as_numpy(pc.count_substring(cells.values, delimiter))
+            # Prose has commas. Other delimiters are evidence even if some of the rows are irregular.
+            is_rows = found == breaks * per_row if delimiter == "," else 2 * found >= breaks * per_row
+            if len(suspects := np.flatnonzero((breaks > 0) & is_rows)):
+                row, value = cells.first(suspects)
+                problem = FileError(f"the quoted field {shown(value)} {STRAY_QUOTE}", batch.lines[row], name)
+                self._findings.warnings.setdefault("stray quote", str(problem))
 
     def _read(self, buffer: Any) -> list[Any]:
         names, kind = list(map(str, range(len(self.layout.names)))), pa.dictionary(pa.int32(), pa.binary())
@@ -225,7 +259,7 @@ class DelimitedReader:
     def _regular_records(self, scan: _Scan) -> Mask:
         """Return which records have one field per column. All others must be blank."""
         names, delimiter, widths = self.layout.names, self.layout.delimiter, scan.widths()[:-1]
-        for index in np.flatnonzero(widths != len(names)):
+        for index in np.flatnonzero((widths != len(names)) & ~scan.are_blank()):
             record = scan.data[scan.starts[index] : scan.starts[index + 1]].decode()
             if record.strip(f"{SPACES}\r\n\x1a{delimiter}"):
                 width, is_last = widths[index], index >= len(widths) - 5
@@ -240,20 +274,6 @@ class DelimitedReader:
                 )
         return np.asarray(widths == len(names))
 
-    def _check_totals(self, batch: Batch, index: int) -> None:
-        row = [
-            (name, cells.values[int(cells.codes[index])].as_py().strip(), cells)
-            for name, cells in batch.columns.items()
-        ]
-        (name, label, cells), *others = [each for each in row if each[1]] or row
-        if not re.fullmatch(TOTAL, label) or not any(re.search(r"\d", value) for _, value, _ in others):
-            return
-        line, problem = int(batch.lines[index]), f"{shown(label)} looks like a totals row"
-        if index == -1 and (not cells.quoted[cells.codes[index]] or self.layout.quotes_all):
-            fix = "specify --skip-footer 1 to omit it, or --skip-footer 0 to load it"
-            raise FileError(f"{problem}; {fix}", line, name)
-        self._findings.warnings["total"] = f"line {line}: {problem} and was loaded; see --skip-footer"
-
 
 def _cells(array: Any, is_marked: bool) -> Cells:
     values, quoted = array.dictionary, np.zeros(len(array.dictionary), np.bool_)
@@ -261,9 +281,3 @@ def _cells(array: Any, is_marked: bool) -> Cells:
         quoted = as_numpy(pc.starts_with(values, _QUOTED))
         values = pc.replace_substring(pc.replace_substring(values, _QUOTED, b""), _NUL, b"\0")
     return Cells(values.view(pa.string()), quoted, as_numpy(array.indices))
-
-
-def _filtered(cells: Cells, kept: Mask) -> Cells:
-    codes = cells.codes[kept]
-    used = np.bincount(codes, minlength=len(cells.values)) > 0
-    return Cells(cells.values.filter(used), cells.quoted[used], (np.cumsum(used) - 1)[codes])

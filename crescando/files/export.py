@@ -22,7 +22,6 @@ from itertools import chain
 from pathlib import Path
 from typing import IO, Any
 
-import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -31,8 +30,10 @@ from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import FileError
 from crescando.files.base import FORMULA, MARKERS, NULL, SPACES, TOTAL, plain_name, unique_names
-from crescando.files.source import FORMATS, format_of, local_path
+from crescando.files.source import format_of, local_path
+from crescando.files.spelling import concat, json_string, json_values, spell
 
+FORMATS = ("csv", "tsv", "jsonl", "parquet")
 _BATCH_BYTES = 4 << 20
 _NEEDS_QUOTES = (
     rf"[,;|\t\r\n\"]|^[{SPACES}'#\x{{feff}}]|[{SPACES}]$|^\\x|^(?i:sep=)"
@@ -205,12 +206,12 @@ def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_emp
                 parts = []
                 for index, (name, column) in enumerate(zip(names, columns, strict=True)):
                     parts += [
-                        f"{',' if index else '{'}{_json(name)}:",
-                        _json_values(column).fill_null("null"),
+                        f"{',' if index else '{'}{json_string(name)}:",
+                        json_values(column).fill_null("null"),
                     ]
-                lines = _concat(*parts, "}")
+                lines = concat(*parts, "}")
             else:
-                fields = (_csv_strings(x, raw) if x.type == pa.string() else _spell(x) for x in columns)
+                fields = (_csv_strings(x, raw) if x.type == pa.string() else spell(x) for x in columns)
                 lines = pc.binary_join_element_wise(*fields, delimiter, null_handling="replace")
                 if marks_empty:
                     # Loading skips a row of empty fields.
@@ -221,51 +222,8 @@ def _write(tables: Iterator[Any], stream: Any, format: str, raw: bool, marks_emp
                 stream.write(joined.cast(pa.binary())[0].as_py() + b"\n")
 
 
-def _concat(*parts: Any) -> Any:
-    return pc.binary_join_element_wise(*parts, "")
-
-
-def _spell(array: Any) -> Any:
-    """Format values other than strings."""
-    kind = array.type
-    if kind in (pa.binary(), pa.large_binary()):
-        return _mapped(array, lambda value: "\\x" + value.hex())
-    if pa.types.is_timestamp(kind):
-        strings = pc.replace_substring(array.cast(pa.timestamp("us")).cast(pa.string()), ".000000", "")
-        return _concat(pc.replace_substring(strings, " ", "T"), "Z" if kind.tz else "")
-    strings = array.cast(pa.string())
-    if pa.types.is_floating(kind):
-        strings = pc.if_else(
-            pc.ascii_is_decimal(pc.ascii_ltrim(strings, "-")), _concat(strings, ".0"), strings
-        )
-        return pc.replace_substring(pc.replace_substring(strings, "nan", "NaN"), "inf", "Infinity")
-    if pa.types.is_decimal(kind) and pc.any(pc.match_substring(strings, "E")).as_py():
-        return _mapped(array, "{:f}".format)
-    return strings
-
-
 def _csv_strings(strings: Any, raw: bool, always_quoted: Any = False) -> Any:
     if not raw:
-        strings = pc.if_else(pc.match_substring_regex(strings, "^" + FORMULA), _concat("'", strings), strings)
+        strings = pc.if_else(pc.match_substring_regex(strings, "^" + FORMULA), concat("'", strings), strings)
     quoted = pc.or_(pc.match_substring_regex(strings, _NEEDS_QUOTES), always_quoted)
-    return pc.if_else(quoted, _concat('"', pc.replace_substring(strings, '"', '""'), '"'), strings)
-
-
-def _json_values(array: Any) -> Any:
-    kind = array.type
-    strings = array if kind == pa.string() else _spell(array)
-    if pa.types.is_floating(kind):
-        return pc.if_else(pc.is_finite(array), strings, _concat('"', strings, '"'))
-    if pa.types.is_integer(kind) or pa.types.is_decimal(kind) or kind == pa.bool_():
-        return strings
-    if pc.any(pc.match_substring_regex(strings, r'["\\\x00-\x1f]')).as_py():
-        return _mapped(strings, _json)
-    return _concat('"', strings, '"')
-
-
-def _json(string: str) -> str:
-    return msgspec.json.encode(string).decode()
-
-
-def _mapped(array: Any, spell: Callable[[Any], str]) -> Any:
-    return pa.array([None if value is None else spell(value) for value in array.to_pylist()], pa.string())
+    return pc.if_else(quoted, concat('"', pc.replace_substring(strings, '"', '""'), '"'), strings)

@@ -64,6 +64,11 @@ class Fields:
         self.forms: dict[str, Indices] = {}
         self._micros = np.zeros((2, 0), np.int64)
 
+    def as_written(self) -> Fields:
+        """Return the fields with their numbers spelled as in the file."""
+        read = self.cells.as_written
+        return Fields(self.name, read(), self._lines, [x for x, _ in self.markers]) if read else self
+
     def example(self, indices: Any) -> tuple[int, str]:
         """Return the first line that has one of these values, and the value."""
         row, value = self.cells.first(indices)
@@ -106,7 +111,7 @@ class Fields:
 
     def strings(self, rule: Rule, *, verbatim: bool) -> tuple[Any, dict[str, Indices]]:
         """Return the column as strings, and the values that were changed."""
-        values, quoted, codes = self.cells
+        values, quoted, codes, _ = self.cells
         changed = {}
         if not verbatim:
             changed["spaces"] = np.flatnonzero(~quoted & as_numpy(pc.not_equal(values, self.trimmed)))

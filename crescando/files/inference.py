@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import shlex
 from collections import Counter
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable, Iterator
 from typing import Any
 
 import numpy as np
@@ -19,10 +19,9 @@ from crescando.errors import FileError
 from crescando.files import dates, numbers
 from crescando.files.base import MARKERS, NULL, Batch, Findings, Indices, Options, matches, shown
 from crescando.files.columns import Columns, first_failure
-from crescando.files.delimited import DelimitedReader
 from crescando.files.fields import Fields, Rule
-from crescando.files.jsonlines import JsonReader
-from crescando.schema import DIGITS_MAX, DataType, TableSchema
+from crescando.files.layout import Layout
+from crescando.schema import DIGITS_MAX, DataType
 
 _FAMILIES = (
     dict.fromkeys(numbers.FORMS, "number")
@@ -31,8 +30,10 @@ _FAMILIES = (
     | dict.fromkeys(("other", "short year", "decorated", "nanoseconds"), "")
 )
 _DOTTED, _LISTED = ("1.5", "1.234"), ("1,5", "1,234", "1,234,567")
+_GROUPED = ("1.234.567", "10.100.100.100")
 _NUMERAL = r".*(?:[.,]0\d|,.*\.|\..*,).*"
 """A number that is unlikely to be a list or a version: 1.05, 1,000 or 1,234.5."""
+_ORDERS = {"dmy": "day", "mdy": "month"}
 _CHANGES = {"spaces": "spaces around strings", "apostrophes": "apostrophes that escape formulas"}
 
 
@@ -67,6 +68,10 @@ class _Profile:
                 self.families[_FAMILIES[name]] += len(indices)
             if name in numbers.FORMS:
                 self._measure(fields, name, indices)
+        if "zoned" in fields.forms and "offset" not in self.facts and not self.is_declared:
+            zoned = fields.forms["zoned"]
+            for fact, found in dates.offset_shapes(fields.trimmed.take(zoned)).items():
+                self._add(fact, fields, zoned[found])
         if "code" not in self.facts and (self.declared is DataType.STRING or "other" in self.facts):
             self._add("code", fields, present[matches(fields.trimmed, "[A-Z]{2}")[present]])
 
@@ -134,29 +139,38 @@ class _Profile:
 
 
 class StringInput:
-    """Turns a reader's strings into typed batches."""
+    """An `Input` that infers types from a reader's strings."""
 
     def __init__(
-        self, reader: DelimitedReader | JsonReader, columns: Columns, options: Options, findings: Findings
+        self,
+        batches: Callable[[], Iterator[Batch]],
+        layout: Layout | None,
+        columns: Columns,
+        options: Options,
+        findings: Findings,
     ) -> None:
-        self.batches = reader.batches
-        self._columns, self._options, self._findings = columns, options, findings
-        self._layout = reader.layout if isinstance(reader, DelimitedReader) else None
+        self._batches, self._columns, self._options, self._findings = batches, columns, options, findings
+        self._names = layout.names if layout else []
+        # Without a delimiter, the format itself distinguishes strings from numbers.
+        self._layout = layout if layout and layout.delimiter else None
         self._delimiter = self._layout.delimiter if self._layout else ","
         self._profiles: dict[str, _Profile] = {}
         self._rules: dict[str, Rule] = {}
         self._decided = Findings()
-        self._quotes_all, self._is_empty = False, True
-        if self._layout:
-            self._add([name for name in self._layout.names if name not in self._layout.unnamed])
+        self._quotes_all = False
+        if layout:
+            self._add([name for name in layout.names if name not in layout.unnamed])
+
+    def batches(self) -> Iterator[Batch]:
+        """Yield all rows from the start."""
+        return self._batches()
 
     def observe(self, batch: Batch) -> Batch:
         """Add a batch to the profiles, and return it in the form that `convert` takes."""
-        self._is_empty = False
         markers = MARKERS if self._options.null is None else self._options.null
         found = {name: Fields(name, cells, batch.lines, markers) for name, cells in batch.columns.items()}
         new = [name for name in found if name not in self._columns.targets]
-        if self._layout:
+        if self._names:
             # A column with neither a name nor a value comes from a stray delimiter.
             new = [name for name in new if len(found[name].present)]
         try:
@@ -178,19 +192,21 @@ class StringInput:
                 raise FileError(f"the column is {declared.value}; omit its --date-format", column=name)
             self._profiles[name] = _Profile(name, declared, date_format)
 
-    def decide(self) -> tuple[TableSchema, bool]:
-        """Return the schema for the rows so far, and whether batches converted earlier are still correct.
+    def decide(self) -> tuple[dict[str, DataType], bool]:
+        """Return the types for the rows so far, and whether batches converted earlier are still correct.
 
         Raises FileError for an ambiguity, which later rows may resolve.
         """
-        names = self._layout.names if self._layout else self._profiles
+        names = dict.fromkeys([*self._names, *self._profiles])
         profiles = [self._profiles[name] for name in names if name in self._profiles]
-        self._decided = Findings()
+        self._decided = Findings(unit=self._findings.unit, files=self._findings.files)
         # Quotes mark strings only if the writer omits them somewhere.
         is_selective = not self._layout or any("unquoted" in each.facts for each in profiles)
         families = {each: self._family(each, is_selective) for each in profiles}
         marks = {mark for each in profiles if families[each] == "number" for mark in each.marks()}
-        rules = {each.name: self._rule(each, families[each], marks) for each in profiles}
+        dated = [each for each in profiles if families[each] == "date"]
+        orders = {order: each for each in dated for order in each.having(("dmy", "mdy"))}
+        rules = {each.name: self._rule(each, families[each], marks, orders) for each in profiles}
         typed = [each for each in profiles if rules[each.name].type is not DataType.STRING]
         self._quotes_all = (
             bool(self._layout and self._layout.quotes_all and typed)
@@ -211,9 +227,9 @@ class StringInput:
             if strings and marker != NULL and self._options.null is None:
                 fix = f"{_as_string(strings[0])} keeps it in that column; see also --null"
             self._decided.notes["null", marker] = f"{marker} is NULL in: {', '.join(where)} ({fix})"
-        schema = self._columns.schema({name: rule.type for name, rule in rules.items()}, self._is_empty)
         earlier, self._rules = self._rules, rules
-        return schema, all(rules[name].extends(rule) for name, rule in earlier.items())
+        types = {name: rule.type for name, rule in rules.items()}
+        return types, all(rules[name].extends(rule) for name, rule in earlier.items())
 
     def convert(self, batch: Batch) -> Batch:
         """Convert an observed batch under the current rules."""
@@ -235,11 +251,11 @@ class StringInput:
     def _convert(self, fields: Fields, rule: Rule) -> Any:
         if rule.type is not DataType.STRING:
             return fields.typed(rule, self._options.timezone)
-        array, changed = fields.strings(rule, verbatim=self._options.raw or not self._layout)
+        array, changed = fields.as_written().strings(rule, verbatim=self._options.raw or not self._layout)
         for change, indices in changed.items():
             if len(indices) and change not in self._findings.notes:
                 self._findings.notes[change] = (
-                    f"removed {_CHANGES[change]}, as on line {fields.example(indices)[0]}, "
+                    f"removed {_CHANGES[change]}, as on {self._findings.place(fields.example(indices)[0])}, "
                     f"column {fields.name!r} (--raw keeps them)"
                 )
         return array
@@ -263,7 +279,7 @@ class StringInput:
                     profile, "decorated", "is not a plain number", "remove the symbols to get numbers"
                 )
             return ""
-        forms = profile.having(_FAMILIES)
+        forms, is_decided = profile.having(_FAMILIES), self._options.decimal == ","
         if outliers := [name for name in forms if _FAMILIES[name] != family]:
             fix = "specify --null if it stands for NULL, or --type to enforce a type"
             self._widen(profile, outliers[0], f"is not a {family}", fix)
@@ -273,6 +289,10 @@ class StringInput:
             self._widen(profile, forms[0], "may be a code")
         elif self._layout and set(forms) == {"1", "1e5"}:
             self._widen(profile, "1e5", "may be a code")
+        elif self._layout and self._delimiter != ";" and set(forms) <= set(_GROUPED) and not is_decided:
+            self._widen(profile, forms[0], "may be a code", "--decimal ',' reads it as a number")
+        elif "time range" in profile.facts and not profile.having(("offset", "overnight")):
+            self._widen(profile, "time range", "may be a range of times instead of having a UTC offset")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
             self._note(profile, "string, because its values are quoted (--type converts them)")
         else:
@@ -284,11 +304,11 @@ class StringInput:
             return False
         return not self._layout or any(self._delimiter not in profile.facts[name][1] for name in forms)
 
-    def _rule(self, profile: _Profile, family: str, marks: set[str]) -> Rule:
+    def _rule(self, profile: _Profile, family: str, marks: set[str], orders: dict[str, _Profile]) -> Rule:
         if family == "number":
             return self._number_rule(profile, marks)
         if family == "date":
-            return self._date_rule(profile)
+            return self._date_rule(profile, orders)
         inferred = DataType.BOOL if family == "Boolean" else DataType.BYTES if family else DataType.STRING
         return Rule(profile.declared or inferred)
 
@@ -329,6 +349,10 @@ class StringInput:
             self._warn(profile.about(profile.having(numbers.FORMS)[0], problem))
         if "huge" in facts and is_whole:
             return self._widen(profile, "huge", "does not fit int64")
+        grouped = profile.having(_GROUPED)
+        if grouped and is_whole and not self._options.decimal:
+            fix = f"specify {_as_string(profile.name)} to keep strings, or --decimal ',' to confirm numbers"
+            self._warn(profile.about(grouped[0], f"was read as an integer, but may be a code; {fix}"))
         if self._layout and not self._options.decimal and not profile.having(("numeral", "exponent")):
             self._check_separators(profile, mark)
         if is_whole or "inexact" not in facts:
@@ -365,16 +389,29 @@ class StringInput:
             forms[0], "can have a decimal or a thousands separator; specify --decimal '.' or --decimal ','"
         )
 
-    def _date_rule(self, profile: _Profile) -> Rule:
+    def _date_rule(self, profile: _Profile, file_orders: dict[str, _Profile]) -> Rule:
+        """`file_orders` has a column for each order of day and month that the file proves."""
         kinds, orders = profile.having(dates.KINDS), profile.having(("dmy", "mdy"))
         order = self._options.date_order or next(iter(orders), "")
         if not order and "either" in profile.facts:
             raise profile.about(
                 "either", "can be day first or month first; specify --date-order dmy or --date-order mdy"
             )
+        if not order and "dotted" in profile.facts and "mdy" in file_orders:
+            order = "dmy" if "dmy" in file_orders else "mdy"
+            problem = f"was read {_ORDERS[order]} first, like column {file_orders[order].name!r}"
+            self._warn(profile.about("dotted", f"{problem}; if that is wrong, specify --date-order"))
+        elif orders == ["mdy"] and "dmy" in file_orders and not self._options.date_order:
+            problem = f"is month first, but column {file_orders['dmy'].name!r} is day first"
+            self._warn(profile.about("mdy", f"{problem}; check both, and specify --date-format"))
+        if "time range" in profile.facts and "offset" not in profile.facts and not profile.declared:
+            problem = f"was read with a UTC offset; if it is a range, specify {_as_string(profile.name)}"
+            self._warn(profile.about("time range", problem))
+        if doubt := dates.format_doubt(profile.date_format or "", self._options.timezone):
+            self._warn(FileError(f"--date-format {doubt}", column=profile.name))
         if profile.having(("dmy", "mdy", "either", "dotted")):
             order = order or "dmy"
-            self._note(profile, f"dates are {'day' if order == 'dmy' else 'month'} first (see --date-order)")
+            self._note(profile, f"dates are {_ORDERS[order]} first (see --date-order)")
         if profile.declared:
             return Rule(profile.declared, order=order)
         if "zoned" in kinds or ("naive" in kinds and self._options.timezone):
@@ -405,7 +442,7 @@ class StringInput:
         return Rule(DataType.STRING)
 
     def _warn(self, message: FileError) -> None:
-        self._decided.warnings[str(message)] = str(message)
+        self._decided.warn(message)
 
     def _note(self, profile: _Profile, note: str) -> None:
         self._decided.notes[profile.name, note] = f"column {profile.name!r}: {note}"

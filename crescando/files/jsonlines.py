@@ -9,7 +9,8 @@ from __future__ import annotations
 import json
 import re
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
+from functools import cache, partial
 from typing import Any
 
 import msgspec
@@ -20,11 +21,13 @@ from pyarrow import json as arrow_json
 
 from crescando.errors import FileError
 from crescando.files.base import Batch, Cells, Findings, as_numpy, matches, shown
-from crescando.files.source import Source, count_lines
+from crescando.files.source import Source, count_lines, pieces
 from crescando.schema import COLUMNS_MAX
 
 _FLAT = r"(?:\{[^{[\r\n]*\}\r?\n)+"
 _LONG_NUMBER = r".*:\s*-?(?:[\d.]{16}|[\d.]+[eE]).*"
+_SURROGATE = re.compile(r"\\u[dD]")
+_BATCH_BYTES = 8 << 20
 _CELLS_MAX = 1 << 22
 """Bounds a batch whose objects have few keys in common."""
 
@@ -37,9 +40,11 @@ class JsonReader:
 
     def batches(self) -> Iterator[Batch]:
         """Yield all rows from the start of the file."""
-        for data, line, _ in self._source.blocks():
-            batch = self._read_flat(data.rstrip() + b"\n", line)
-            yield from [batch] if batch else self._read_lines(data, line)
+        for block, line, _ in self._source.blocks():
+            for data in pieces(block):
+                batch = self._read_flat(data.rstrip() + b"\n", line)
+                yield from [batch] if batch else object_batches(_parse_lines(data, line), self._findings)
+                line += count_lines(data)
 
     def _read_flat(self, data: bytes, line: int) -> Batch | None:
         whole = pa.array([data], pa.binary())
@@ -64,35 +69,52 @@ class JsonReader:
             columns = {name: _typed_cells(table[name].combine_chunks()) for name in table.column_names}
         except (pa.ArrowException, UnicodeError):
             return None
-        return Batch(columns, np.arange(line, line + len(table))) if len(table) == count_lines(data) else None
+        if len(table) != count_lines(data):
+            return None
+        parsed = cache(lambda: [row for _, row in _parse_lines(data, line)])
+        for each in schema:
+            if each.type == pa.float64() or (each.type == pa.int64() and b"-0" in data):
+                read = partial(lambda name: _cells([row.get(name) for row in parsed()]), each.name)
+                columns[each.name] = columns[each.name]._replace(as_written=read)
+        return Batch(columns, np.arange(line, line + len(table)))
 
-    def _read_lines(self, data: bytes, first: int) -> Iterator[Batch]:
-        rows: dict[int, dict[str, Any]] = {}
-        names: dict[str, Any] = {}
-        for line, content in enumerate(data.splitlines(), first):
-            if content.strip():
-                rows[line] = _parse(content.decode(), line)
-                names.update(rows[line])
-                if len(names) > COLUMNS_MAX or len(names) * len(rows) > _CELLS_MAX:
-                    yield self._batch(rows, names)
-                    rows, names = {}, {}
-        if rows:
-            yield self._batch(rows, names)
 
-    def _batch(self, rows: dict[int, dict[str, Any]], names: dict[str, Any]) -> Batch:
-        columns = {}
-        for name in names:
-            fields = [row.get(name) for row in rows.values()]
-            if not {dict, list}.isdisjoint(map(type, fields)):
-                self._findings.notes["nested", name] = f"column {name!r}: nested values are JSON strings"
-                fields = [_ENCODER.encode(x).decode() if type(x) in (dict, list) else x for x in fields]
-            codes = {value: code for code, value in enumerate(dict.fromkeys(fields))}
-            columns[name] = Cells(
-                pa.array([_LITERALS.get(value, value) for value in codes], pa.string()),
-                np.array([type(value) is str for value in codes]),
-                np.fromiter(map(codes.__getitem__, fields), np.int32, len(fields)),
-            )
-        return Batch(columns, np.array(list(rows)))
+def object_batches(objects: Iterable[tuple[int, dict[str, Any]]], findings: Findings) -> Iterator[Batch]:
+    """Collect decoded objects with their line numbers into batches."""
+    rows: list[tuple[int, dict[str, Any]]] = []
+    names: dict[str, Any] = {}
+    size = 0
+    for each in objects:
+        rows.append(each)
+        names.update(each[1])
+        # Measuring every row would double the cost.
+        if len(rows) < 64 or len(rows) % 64 == 0:
+            size += len(repr(each)) * (1 if len(rows) < 64 else 64)
+        if len(names) > COLUMNS_MAX or len(names) * len(rows) > _CELLS_MAX or size > _BATCH_BYTES:
+            yield _batch(rows, names, findings)
+            rows, names, size = [], {}, 0
+    if rows:
+        yield _batch(rows, names, findings)
+
+
+def _batch(rows: list[tuple[int, dict[str, Any]]], names: Iterable[str], findings: Findings) -> Batch:
+    columns = {}
+    for name in names:
+        fields = [row.get(name) for _, row in rows]
+        if not {dict, list}.isdisjoint(map(type, fields)):
+            findings.notes["nested", name] = f"column {name!r}: nested values are JSON strings"
+            fields = [_ENCODER.encode(x).decode() if type(x) in (dict, list) else x for x in fields]
+        columns[name] = _cells(fields)
+    return Batch(columns, np.array([line for line, _ in rows]))
+
+
+def _cells(fields: list[Any]) -> Cells:
+    codes = {value: code for code, value in enumerate(dict.fromkeys(fields))}
+    return Cells(
+        pa.array([_LITERALS.get(value, value) for value in codes], pa.string()),
+        np.array([type(value) is str for value in codes]),
+        np.fromiter(map(codes.__getitem__, fields), np.int32, len(fields)),
+    )
 
 
 def _typed_cells(array: Any) -> Cells:
@@ -104,26 +126,40 @@ def _typed_cells(array: Any) -> Cells:
     return Cells(values.fill_null(""), quoted, as_numpy(encoded.indices))
 
 
-def _parse(content: str, line: int) -> dict[str, Any]:
+def _parse_lines(data: bytes, first: int) -> Iterator[tuple[int, dict[str, Any]]]:
+    for line, content in enumerate(data.splitlines(), first):
+        if not content.strip():
+            continue
+        string = content.decode()
+        try:
+            row, end = decode(string, len(string) - len(string.lstrip()))
+            if string[end:].strip():
+                raise json.JSONDecodeError("Extra data", string, end)
+        except json.JSONDecodeError as error:
+            fix = "write one complete object per line, or specify --format json"
+            raise FileError(f"invalid JSON at character {error.colno} ({error.msg}); {fix}", line) from None
+        except FileError as error:
+            error.line = line
+            raise
+        if not isinstance(row, dict):
+            raise FileError(
+                f"expected one JSON object per line, not {shown(string)}; see --format json", line
+            )
+        yield line, row
+
+
+def decode(string: str, start: int) -> tuple[Any, int]:
+    """Return the value at an offset, and its end. Numbers are bytes, as written.
+
+    Raises ``JSONDecodeError`` for bad syntax, and `FileError` without a line for other faults.
+    """
     try:
-        row = None if content.lstrip().startswith("[") else _DECODER.decode(content)
-        if re.search(r"\\u[dD]", content):
-            _ENCODER.encode(row)  # Rejects a lone surrogate.
-    except json.JSONDecodeError as error:
-        raise FileError(
-            f"invalid JSON at character {error.colno} ({error.msg}); write one complete object per line", line
-        ) from None
+        value, end = _DECODER.raw_decode(string, start)
+        if _SURROGATE.search(string, start, end):
+            _ENCODER.encode(value)  # Rejects a lone surrogate.
     except (UnicodeError, RecursionError):
-        raise FileError("the object has invalid Unicode or is nested too deeply; repair it", line) from None
-    except FileError as error:
-        error.line = line
-        raise
-    if not isinstance(row, dict):
-        raise FileError(
-            f"expected one JSON object per line, not {shown(content)}; convert an array with jq -c '.[]'",
-            line,
-        )
-    return row
+        raise FileError("the object has invalid Unicode or is nested too deeply; repair it") from None
+    return value, end
 
 
 def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:

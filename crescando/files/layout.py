@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from itertools import islice
 from typing import NamedTuple
@@ -24,8 +24,10 @@ from crescando.files.source import count_lines
 from crescando.schema import COLUMNS_MAX
 
 SAMPLE_RECORDS = 200
+STRAY_QUOTE = "spans lines that look like rows; if quotes are ordinary characters, specify --quote ''"
 
 _PADDED_TITLES_MAX = 20
+_LINE_ENDS = re.compile(rb"[\r\n]+")
 _DELIMITERS = ",;\t|"
 _VALUE = re.compile(r"(?i)[-+−]?[.,]?\d(?:[-+\d.,/: \xa0]|[TE](?=[-+\d]))*Z?|true|false")
 """A field that looks like a number, date or Boolean, and so not like a column name."""
@@ -51,13 +53,18 @@ class Record(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Layout:
-    """The structure of a delimited file. `start` is the byte offset of its first row."""
+    """The structure of a table.
+
+    `start` is the byte offset of its first row. In a sheet it is the row number, and there is no delimiter.
+    `header` has the fields of the header as written, if there is one.
+    """
 
     delimiter: str
     names: list[str]
     unnamed: frozenset[str]
     start: int
     quotes_all: bool
+    header: list[str]
 
 
 def quoted_field(quote: str) -> str:
@@ -73,13 +80,19 @@ def records(data: bytes, start: int, delimiter: str, quote: str) -> Iterator[Rec
     pattern = re.compile(rf"(?:{quoted}|([^{stop}\r\n]*))(?:({stop})|\r\n?|\n|\Z)".encode())
     fields: list[str] = []
     flags: list[bool] = []
-    for found in pattern.finditer(data, start):
+    at = start
+    while at < len(data) or fields:
+        if not fields and (blank := _LINE_ENDS.match(data, at)):
+            start = at = blank.end()
+        found = pattern.match(data, at)
+        assert found is not None
+        at = found.end()
         flags.append(found[1] is not None)
         fields.append(found[1].decode().replace(2 * quote, quote) if flags[-1] else found[2].decode())
         if not found[3]:
             if any(map(str.strip, fields)):
-                yield Record(fields, flags, start, found.end())
-            fields, flags, start = [], [], found.end()
+                yield Record(fields, flags, start, at)
+            fields, flags, start = [], [], at
 
 
 def detect(data: bytes, default: str, known: Collection[str], options: Options, findings: Findings) -> Layout:
@@ -95,24 +108,38 @@ def detect(data: bytes, default: str, known: Collection[str], options: Options, 
     }
     delimiter = delimiter or _delimiter(samples, default)
     sample = samples[delimiter]
+    findings.notes["delimiter"] = f"delimiter: {delimiter!r}"
+    index = _header_index(sample, known, options) if sample else 0
+    is_binary = sample and re.search(rb"[\0-\x08]", data[: sample[index].stop])
+    if is_binary and delimiter >= "\t" and options.header is None:
+        raise FileError("this looks like a binary file; check the file, --format and --encoding")
+    return arrange(sample, delimiter, lambda at: 1 + count_lines(data[:at]), known, options, findings)
+
+
+def arrange(
+    sample: list[Record],
+    delimiter: str,
+    line_at: Callable[[int], int],
+    known: Collection[str],
+    options: Options,
+    findings: Findings,
+) -> Layout:
+    """Find the header among the first records. `line_at` returns the line number of a record's start."""
     if not sample:
         raise FileError("there is no header and no data" + "; check --skip" * bool(options.skip))
-    index = _first_record(sample, known) if options.skip is None and options.header is not False else 0
+    index = _header_index(sample, known, options)
     first, body = sample[index], sample[index + 1 :]
-    line = 1 + count_lines(data[: first.start])
-    if re.search(rb"[\0-\x08]", data[: first.stop]) and delimiter >= "\t" and options.header is None:
-        raise FileError("this looks like a binary file; check the file, --format and --encoding")
+    line, unit, joined = line_at(first.start), findings.unit, shown((delimiter or ",").join(first.fields))
     if len(first.fields) > COLUMNS_MAX:
         raise FileError(f"there are {len(first.fields):,} columns; the limit is {COLUMNS_MAX:,}", line)
     if options.header is None and not _is_known(first, known) and _is_data(first, body):
         raise FileError(
-            f"{shown(delimiter.join(first.fields))} looks like data, not column names; "
-            "specify --no-header or --header",
+            f"{joined} looks like data, not column names; specify --no-header or --header",
             line,
         )
     if index:
         findings.warnings["title"] = (
-            f"skipped {counted(line - 1, 'line')} above the header, from {shown(sample[0].filled[0])}; "
+            f"skipped {counted(line - 1, unit)} above the header, from {shown(sample[0].filled[0])}; "
             "if that is wrong, specify --skip"
         )
     elif (
@@ -123,18 +150,18 @@ def detect(data: bytes, default: str, known: Collection[str], options: Options, 
         and not (_is_known(first, known) or _is_data(body[0], body[1:]))
     ):
         findings.warnings["title"] = (
-            f"line {line}: {shown(delimiter.join(first.fields))} was read as the header; "
-            "if it is a comment, specify --skip"
+            f"{unit} {line}: {joined} was read as the header; if it is a comment, specify --skip"
         )
-    findings.notes["delimiter"] = f"delimiter: {delimiter!r}"
     quotes_all = bool(body) and all(all(each.quoted) for each in (first, *body))
     if options.header is False:
         numbered = [f"column{n + 1}" for n in range(len(first.fields))]
         names, start = list(options.names or known or numbered), first.start
     else:
-        findings.notes["header"] = f"header: line {line}"
+        findings.notes["header"] = f"header: {unit} {line}"
         names, start = list(options.names) or _names(first, quotes_all, known, options), first.stop
-        if not options.names and any(
+        if delimiter and any(delimiter in x and re.search(r"[\r\n]", x) for x in first.fields):
+            findings.warnings["header"] = f"line {line}: a quoted name {STRAY_QUOTE}"
+        if (delimiter and not options.names) and any(
             field.startswith(options.quote or "\0") and not quoted
             for field, quoted in zip(first.fields, first.quoted, strict=True)
         ):
@@ -150,7 +177,9 @@ def detect(data: bytes, default: str, known: Collection[str], options: Options, 
         if name and name != new:
             findings.warnings["name", new] = f"the repeated column name {name!r} became {new!r}"
     unnamed = frozenset(new for name, new in zip(names, unique, strict=True) if not name)
-    return Layout(delimiter, unique, unnamed, start, quotes_all)
+    return Layout(
+        delimiter, unique, unnamed, start, quotes_all, [] if options.header is False else first.fields
+    )
 
 
 def _names(header: Record, quotes_all: bool, known: Collection[str], options: Options) -> list[str]:
@@ -190,6 +219,10 @@ def _delimiter(samples: dict[str, list[Record]], default: str) -> str:
     if len(best) > 1:
         raise FileError(f"the delimiter could be {best[0]!r} or {best[1]!r}; specify --delimiter")
     return best[0]
+
+
+def _header_index(sample: list[Record], known: Collection[str], options: Options) -> int:
+    return _first_record(sample, known) if options.skip is None and options.header is not False else 0
 
 
 def _first_record(sample: list[Record], known: Collection[str]) -> int:

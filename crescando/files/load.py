@@ -29,6 +29,8 @@ from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import take_in
 from crescando.client.execution.handles import ControlHandle
+from crescando.client.sql.tokens import Cursor, Scanner
+from crescando.client.sql.type_names import read_type
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (
@@ -36,17 +38,17 @@ from crescando.errors import (
     FileError,
     LoadConflictError,
     RefusedError,
+    SqlError,
     TypeMismatchError,
     UnknownTableError,
     counted,
 )
-from crescando.files.base import Batch, Findings, Options, as_numpy, shown
+from crescando.files.base import Batch, Findings, Input, Options, as_numpy, shown
 from crescando.files.columns import Columns
-from crescando.files.delimited import DelimitedReader
-from crescando.files.inference import StringInput
-from crescando.files.jsonlines import JsonReader
-from crescando.files.parquet import ParquetInput
-from crescando.files.source import FORMATS, Source, local_path
+from crescando.files.dataset import Dataset
+from crescando.files.documents import ORIENTS
+from crescando.files.inputs import open_input
+from crescando.files.source import FORMATS, local_path
 from crescando.schema import DataType, TableSchema
 from crescando.types import NAMELESS
 
@@ -54,14 +56,6 @@ LEASE_S = 600.0
 """How long the rows of a killed loader stay staged, and how long a commit may take."""
 
 _log = logging.getLogger("crescando.files")
-
-_SQL_TYPES = {
-    "text": "string",
-    "varchar": "string",
-    "boolean": "bool",
-    "bigint": "int64",
-    "double": "float64",
-}
 
 
 @dataclass(frozen=True, slots=True)
@@ -122,9 +116,12 @@ def load_file(
     date_formats: Mapping[str, str] | None = None,
     timezone: str | None = None,
     raw: bool = False,
+    sheet: str | int | None = None,
+    records: str | None = None,
+    orient: str | None = None,
     progress: Callable[[int, int], None] | None = None,
 ) -> LoadReport:
-    """Load a CSV, TSV, JSON Lines or Parquet file atomically, creating the table if it is missing.
+    """Load CSV, TSV, JSON, xlsx, Parquet or Arrow files atomically, creating the table if it is missing.
 
     Options left at None are detected. Messages name them as on the command line: ``--date-order`` is
     `date_order`. Warnings are also logged to ``crescando.files``.
@@ -134,7 +131,7 @@ def load_file(
     store : Session
         A store or one of its sessions.
     path : str or path
-        A local file, which may be compressed, or ``"-"`` for standard input.
+        A local file, which may be compressed, a folder, a glob pattern, or ``"-"`` for standard input.
     table : str
         The table name.
     key : str or sequence of str, optional
@@ -142,11 +139,11 @@ def load_file(
     on_conflict : str
         For an existing or repeated key: ``"fail"``, ``"keep"`` the earlier row, or ``"replace"`` it.
     types : mapping of str to DataType or str, optional
-        Column types to use instead of inferred ones.
+        Column types to use instead of inferred ones, named as in SQL.
     ignore : str or sequence of str
         Columns of the file to omit.
     format : str, optional
-        ``"csv"``, ``"tsv"``, ``"jsonl"`` or ``"parquet"``.
+        ``"csv"``, ``"tsv"``, ``"jsonl"``, ``"json"``, ``"xlsx"``, ``"parquet"`` or ``"arrow"``.
     encoding : str, optional
         A Python codec name.
     delimiter : str, optional
@@ -170,7 +167,14 @@ def load_file(
     timezone : str, optional
         The IANA time zone of timestamps without an offset.
     raw : bool
-        Keep header names, spaces around strings, apostrophes before formulas and empty rows as written.
+        Keep header names, spaces around strings, apostrophes before formulas, empty rows and repeated
+        headers as written.
+    sheet : str or int, optional
+        The name of a workbook's sheet, or its number counted from 1.
+    records : str, optional
+        The keys that lead to the rows of a JSON document, as in ``"data.items"``.
+    orient : str, optional
+        Whether the members of a JSON object are ``"rows"``, ``"columns"``, or fields of a ``"single"`` row.
     progress : callable, optional
         Called with the bytes read and the file size. A second pass starts from zero.
 
@@ -198,30 +202,31 @@ def load_file(
         date_formats or {},
         timezone,
         raw,
+        sheet,
+        records,
+        orient,
     )
+    format = "arrow" if format == "feather" else format
     _check(options, format, on_conflict, encoding)
     if not isinstance(table, str) or not table.isidentifier():
         raise FileError(f"table name {table!r} is not an identifier; use letters, digits and underscores")
-    try:
-        existing = store.table_nowait(table).result().schema
-    except UnknownTableError:
-        existing = None
+    existing = _find_table(store, table)
+    table = existing.name if existing else table
     if on_conflict != "fail" and not (existing.primary_key if existing else options.key):
         raise FileError(f"--on-conflict needs a primary key, and table {table!r} has none; see --key")
     findings, columns = Findings({"format": ""}), Columns(table, existing, options)
     try:
         with ExitStack() as stack:
-            source = Source(stack, name, encoding and codecs.lookup(encoding).name, findings)
-            format = format or source.format()
-            findings.notes["format"] = f"format: {format}"
-            rows = _input(source, format, columns, options, findings)
-            loader = _Loader(store, rows, columns, on_conflict)
-            schema, outcome = loader.run(lambda: progress and progress(source.position, source.size))
+            dataset = Dataset(stack, name, format, encoding and codecs.lookup(encoding).name, findings)
+            findings.notes["format"] = f"format: {dataset.format}"
+            findings.unit = "row" if dataset.format in ("parquet", "arrow", "xlsx") else "line"
+            rows = open_input(dataset, columns, options, findings)
+            loader = _Loader(store, rows, columns, on_conflict, findings)
+            schema, outcome = loader.run(lambda: progress and progress(dataset.position, dataset.size))
     except FileError as error:
-        error.path, error.unit = name, "row" if format == "parquet" else "line"
+        error.path = findings.locate(error).path or name
         raise
-    if isinstance(rows, StringInput):
-        rows.report()
+    rows.report()
     if missing := columns.missing():
         findings.warnings["missing"] = f"columns that the file lacks are NULL: {', '.join(missing)}"
     if n_conflicts := outcome.kept + outcome.replaced:
@@ -241,13 +246,27 @@ def _strings(option: str, given: Any) -> tuple[str, ...]:
     return values
 
 
+def _find_table(store: Session, name: str) -> TableSchema | None:
+    """Return the schema of the table that the name refers to in SQL, where case is ignored."""
+    with suppress(UnknownTableError):
+        return store.table_nowait(name).result().schema
+    similar = [each for each in store.tables() if each.lower() == name.lower()]
+    if len(similar) > 1:
+        raise FileError(f"table name {name!r} can be {similar[0]!r} or {similar[1]!r}; use the exact case")
+    return store.table_nowait(similar[0]).result().schema if similar else None
+
+
 def _type(kind: DataType | str) -> DataType:
-    name = kind.value if isinstance(kind, DataType) else str(kind).lower().replace(" ", "")
+    if isinstance(kind, DataType):
+        return kind
     try:
-        return DataType(_SQL_TYPES.get(name, name))
-    except ValueError:
-        known = ", ".join(each.value for each in DataType)
-        raise FileError(f"--type must be one of {known} or decimal(p,s), not {kind!r}") from None
+        cursor = Cursor(str(kind), Scanner(str(kind)).tokens)
+        found = read_type(cursor)
+        if cursor.peek().kind != "end":
+            raise cursor.error()
+    except SqlError as error:
+        raise FileError(f"--type {kind!r} is not valid: {str(error).splitlines()[0]}") from None
+    return found
 
 
 def _check(options: Options, format: str | None, on_conflict: str, encoding: str | None) -> None:
@@ -257,12 +276,15 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
         ("on-conflict", on_conflict, ("fail", "keep", "replace")),
         ("decimal", options.decimal, (".", ",")),
         ("date-order", options.date_order, ("dmy", "mdy")),
+        ("orient", options.orient, ORIENTS),
         ("quote", str(options.quote), ('"', "'", "")),
     ):
         if value is not None and value not in choices:
             raise FileError(f"--{option} must be one of {', '.join(map(repr, choices))}, not {value!r}")
     if options.header is not None and not isinstance(options.header, bool):
         raise FileError(f"header must be True, False or None, not {options.header!r}")
+    if not isinstance(options.records, str | None):
+        raise FileError(f"records must be a string such as 'data.items', not {options.records!r}")
     value = options.delimiter
     if value is not None and not (
         isinstance(value, str) and re.fullmatch(r"(?![\r\n\"'])[\x01-\x7f]", value)
@@ -286,25 +308,6 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
             raise FileError(f"--{option} {value!r} is not valid; an example is {example}") from None
 
 
-def _input(
-    source: Source, format: str, columns: Columns, options: Options, findings: Findings
-) -> StringInput | ParquetInput:
-    if format in ("csv", "tsv"):
-        known = dict.fromkeys(columns.existing.column_names if columns.existing else ())
-        reader = DelimitedReader(source, "," if format == "csv" else "\t", known, options, findings)
-        return StringInput(reader, columns, options, findings)
-    unused = ["delimiter", "header", "names", "skip", "skip_footer"]
-    if format == "parquet":
-        unused += ["null", "decimal", "date_order", "date_formats", "timezone"]
-    for option in unused:
-        if getattr(options, option) not in (None, (), {}):
-            flag = option.replace("_", "-").replace("formats", "format")
-            raise FileError(f"--{flag} does not apply to {format}; omit it")
-    if format == "parquet":
-        return ParquetInput(source, columns, options, findings)
-    return StringInput(JsonReader(source, findings), columns, options, findings)
-
-
 def _prefetched(batches: Iterator[Batch]) -> Generator[Batch, None, None]:
     """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
     with ThreadPoolExecutor(1, "crescando-file") as pool:
@@ -318,9 +321,10 @@ class _Loader:
     """Stages and commits one file, and removes what it created if that fails."""
 
     def __init__(
-        self, store: Session, rows: StringInput | ParquetInput, columns: Columns, rule: LoadRuleName
+        self, store: Session, rows: Input, columns: Columns, rule: LoadRuleName, findings: Findings
     ) -> None:
         self._store, self._rows, self._columns, self._rule = store, rows, columns, rule
+        self._findings = findings
         self._creation: ControlHandle[Table] | None = None
         self._table_id = -1
         self._is_profiled = False
@@ -348,13 +352,14 @@ class _Loader:
 
     def _stage(self, advance: Callable[[], object]) -> StagedPart | None:
         """Read the file once. Return None if it has to be read again."""
-        rows, part, begun, is_staging = self._rows, None, None, True
+        rows, part, begun, is_staging, is_empty = self._rows, None, None, True, True
         with closing(_prefetched(rows.batches())) as batches:
             for batch in batches:
-                batch = rows.observe(batch)
+                batch, is_empty = rows.observe(batch), False
                 if is_staging:
                     try:
-                        schema, is_compatible = rows.decide()
+                        types, is_compatible = rows.decide()
+                        schema = self._columns.schema(types, is_empty)
                         is_staging = part is None or (is_compatible and schema == begun)
                         batch = self._typed(schema, batch)
                     except FileError:
@@ -369,7 +374,7 @@ class _Loader:
                         part = None
                         self._discard()
                 advance()
-        schema, self._is_profiled = rows.decide()[0], True
+        schema, self._is_profiled = self._columns.schema(rows.decide()[0], is_empty), True
         return (part or self._begin(schema)) if is_staging else None
 
     def _typed(self, schema: TableSchema, observed: Batch) -> Batch:
@@ -427,8 +432,9 @@ class _Loader:
             lines += batch.lines[np.all(equal, axis=0)][:2].tolist()
             if len(lines) > 1:
                 break
-        unit = "row" if isinstance(self._rows, ParquetInput) else "line"
-        where = f"also on {unit} {lines[0]}" if len(lines) > 1 else f"already in table {schema.name!r}"
+        where = f"already in table {schema.name!r}"
+        if len(lines) > 1:
+            where = f"also on {self._findings.place(lines[0])}"
         return FileError(
             f"duplicate key {shown(', '.join(map(str, key.values())))}, {where} "
             f"({counted(conflict.n_conflicts, 'conflict')} in total); remove the duplicates, "

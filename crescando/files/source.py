@@ -13,7 +13,7 @@ import tempfile
 import zipfile
 import zlib
 from collections.abc import Iterator
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from pathlib import PurePath
 from typing import IO, Any, NamedTuple
 
@@ -21,14 +21,31 @@ import numpy as np
 import pyarrow as pa
 
 from crescando.errors import FileError
-from crescando.files.base import Findings, shown
+from crescando.files.base import Findings, Indices, shown
 
 BLOCK_BYTES = 4 << 20
 RECORD_BYTES_MAX = 32 << 20
 """Bounds the memory spent on a missing line end or closing quote. It exceeds any row that can be staged."""
 
-FORMATS = ("csv", "tsv", "jsonl", "parquet")
-_SUFFIXES = {f".{each}": each for each in FORMATS} | {".tab": "tsv", ".ndjson": "jsonl", ".pq": "parquet"}
+FORMATS = ("csv", "tsv", "jsonl", "json", "xlsx", "parquet", "arrow")
+_SUFFIXES = {f".{each}": each for each in FORMATS} | {
+    ".tab": "tsv",
+    ".ndjson": "jsonl",
+    ".geojson": "json",
+    ".xlsm": "xlsx",
+    ".pq": "parquet",
+    **dict.fromkeys((".feather", ".arrows", ".ipc"), "arrow"),
+}
+_SIGNATURES = {"parquet": rb"PAR1[\x00-\x08\x0e-\x1f]", "arrow": rb"ARROW1\0|FEA1\0|\xff{4}"}
+_UNSUPPORTED = {
+    "an .xls or encrypted workbook; save it as .xlsx without a password": rb"\xd0\xcf\x11\xe0",
+    "an Avro file; convert it to Parquet": rb"Obj\x01",
+    "an ORC file; convert it to Parquet": rb"ORC[^\n]{0,16}[\0-\x08]|ORC\n.{0,8}\0",
+    "a SQLite database; export each table as CSV": rb"SQLite format 3\0",
+    "a PDF document; save the table as CSV": rb"%PDF-\d",
+    "an XML or HTML document; save the table as CSV": rb"(?i)(\xef\xbb\xbf)?\s*<(\?xml |!doctype |html[ >])",
+    "compressed with LZ4; decompress it first": rb"\x04\x22\x4d\x18",
+}
 _COMPRESSIONS = {".gz": "gzip", ".bz2": "bz2", ".xz": "xz", ".zst": "zstd", ".zstd": "zstd", ".zip": "zip"}
 _MAGIC = {
     "gzip": rb"\x1f\x8b",
@@ -47,6 +64,7 @@ _UNICODE = {
 _NOT_WESTERN = re.compile(rb"[\xc2-\xde][\x80-\xbf]|[\xe0-\xf4][\x80-\xbf]{2}|[\x80-\xff]{4}")
 """A UTF-8 sequence, or a word in another script."""
 
+_PIECE_LINES = 1 << 18
 _DAMAGE = (OSError, EOFError, zlib.error, lzma.LZMAError, zipfile.BadZipFile, pa.ArrowInvalid)
 
 
@@ -73,6 +91,28 @@ def local_path(path: str | os.PathLike[str]) -> str:
     return os.path.expanduser(name)
 
 
+def line_ends(array: Indices) -> Indices:
+    """Return the offset of the last byte of each LF, CRLF and CR."""
+    feeds, returns = array == 10, array == 13
+    returns[:-1] &= ~feeds[1:]
+    return np.flatnonzero(feeds | returns)
+
+
+def pieces(data: bytes) -> Iterator[bytes]:
+    """Split whole lines so that readers' arrays with an entry per line stay small. Yields at least once."""
+    if len(data) <= _PIECE_LINES or count_lines(data) <= _PIECE_LINES:
+        yield data
+    elif (middle := re.compile(rb"\r\n?|\n").search(data, len(data) // 2)) and middle.end() < len(data):
+        yield from pieces(data[: middle.end()])
+        yield from pieces(data[middle.end() :])
+    else:
+        # The last line is longer than all others together.
+        cut = max(data.rfind(end, 0, len(data) // 2) for end in (b"\n", b"\r")) + 1
+        cut += data[cut - 1 : cut + 1] == b"\r\n"
+        yield from pieces(data[:cut])
+        yield data[cut:]
+
+
 def count_lines(data: bytes) -> int:
     """Count LF, CRLF and CR line ends."""
     array = np.frombuffer(data, np.uint8)
@@ -97,14 +137,19 @@ class Source:
         self.size = os.fstat(self._file.fileno()).st_size
         self.position = 0
         self._compression = _recognized(_MAGIC, os.pread(self._file.fileno(), 16, 0))
+        self._is_workbook = self._compression == "zip" and self._has_sheets()
+        if self._is_workbook:
+            self._compression = None
         if self._compression:
             findings.notes["compression"] = f"compression: {self._compression}"
         with self._open() as stream:
             self._head = stream.read(1024)
-        if self._head[257:263] in (b"ustar\0", b"ustar ") or _recognized(_MAGIC, self._head):
+        is_nested = not self._is_workbook and _recognized(_MAGIC, self._head)
+        if self._head[257:263] in (b"ustar\0", b"ustar ") or is_nested:
             raise FileError("this is a tar archive or a nested archive; extract the file first")
-        if self._head.startswith(b"\xd0\xcf\x11\xe0"):
-            raise FileError("this is a spreadsheet workbook; save the sheet as CSV")
+        if problem := _recognized(_UNSUPPORTED, self._head):
+            raise FileError(f"this is {problem}")
+        self.is_empty = not self._head
         marked = _recognized(_UNICODE, self._head)
         if encoding in ("utf-16", "utf-32"):
             encoding = marked or f"{encoding}-le"
@@ -113,39 +158,29 @@ class Source:
     def format(self) -> str:
         """Detect the format from the content and the name."""
         named = format_of(self._name)[0]
-        if re.match(rb"PAR1[\x00-\x08\x0e-\x1f]", self._head):
-            return "parquet"
-        start = self._head.decode(self._encoding or "utf-8", "replace")
-        is_json = re.match(r'\ufeff?\s*(\[\s*)?\{\s*"', start) or self._name.lower().endswith(".json")
-        return "jsonl" if is_json else named or "csv"
+        if signed := "xlsx" if self._is_workbook else _recognized(_SIGNATURES, self._head):
+            return signed
+        start = self._head.decode(self._encoding or "utf-8", "replace").removeprefix("\ufeff").lstrip()
+        if re.match(r'\{\s*"', start):
+            return "jsonl" if named == "jsonl" else "json"
+        if re.match(r'\[\s*\{\s*"', start):
+            return "json"
+        is_array = re.match(r'\[\s*([]["{]|(-?[\d.]+|true|false|null)\s*[],])', start)
+        return "json" if is_array and named in (None, "jsonl") else named or "csv"
 
     def seekable(self) -> IO[bytes]:
         """Return the decompressed content for random access."""
         if not self._compression:
+            self._file.seek(0)
             return self._file
         with self._open() as stream:
             return self._spooled(stream)
 
     def blocks(self) -> Iterator[Block]:
-        """Yield the content as UTF-8 without a byte order mark."""
-        decoder, rest, line = _Decoder(self._encoding), b"", 1
-        for chunk, is_last in self._chunks():
-            try:
-                data = rest + decoder.decode(chunk, is_last)
-            except UnicodeDecodeError as error:
-                before = error.object[: error.start].decode(decoder.encoding, "replace").encode()
-                raise FileError(
-                    f"{error.object[error.start : error.end]!r} is not valid {decoder.encoding}; "
-                    "specify --encoding, or repair the file if it mixes encodings",
-                    line + count_lines(rest + before),
-                ) from None
-            self._findings.notes["encoding"] = f"encoding: {decoder.encoding}"
-            if not self._encoding and decoder.encoding != "utf-8":
-                self._findings.warnings["encoding"] = (
-                    "the file is not UTF-8 and was read as Windows-1252; if that is wrong, specify --encoding"
-                )
-            if line == 1:
-                data = data.removeprefix(codecs.BOM_UTF8)
+        """Yield the content as whole lines."""
+        rest, line = b"", 1
+        for chunk, is_last in self.decoded():
+            data = rest + chunk
             # A final CR may be the first half of CRLF.
             cut = len(data) if is_last else max(data.rfind(b"\n"), data.rfind(b"\r", 0, -1)) + 1
             data, rest = data[:cut], data[cut:]
@@ -154,6 +189,34 @@ class Source:
             if data or is_last:
                 yield Block(data, line, is_last)
                 line += count_lines(data)
+
+    def decoded(self) -> Iterator[tuple[bytes, bool]]:
+        """Yield chunks of whole UTF-8 characters without a byte order mark, and whether each is the last."""
+        decoder, line, previous = _Decoder(self._encoding), 1, b""
+        for chunk, is_last in self._chunks():
+            try:
+                data = decoder.decode(chunk, is_last)
+            except UnicodeDecodeError as error:
+                before = error.object[: error.start].decode(decoder.encoding, "replace").encode()
+                raise FileError(
+                    f"{error.object[error.start : error.end]!r} is not valid {decoder.encoding}; "
+                    "specify --encoding, or repair the file if it mixes encodings",
+                    line + count_lines(previous + before) - count_lines(previous),
+                ) from None
+            self._findings.notes["encoding"] = f"encoding: {decoder.encoding}"
+            if not self._encoding and decoder.encoding != "utf-8":
+                self._findings.warnings["encoding"] = (
+                    "the file is not UTF-8 and was read as Windows-1252; if that is wrong, specify --encoding"
+                )
+            yield data if previous else data.removeprefix(codecs.BOM_UTF8), is_last
+            if not is_last:
+                line += count_lines(data) - (previous + data[:1] == b"\r\n")
+                previous = data[-1:] or previous
+
+    def _has_sheets(self) -> bool:
+        with suppress(*_DAMAGE), zipfile.ZipFile(self._file) as archive:
+            return "xl/workbook.xml" in archive.namelist()
+        return False
 
     def _chunks(self) -> Iterator[tuple[bytes, bool]]:
         with self._open() as stream:
@@ -193,8 +256,10 @@ class Source:
     def _member(self, archive: zipfile.ZipFile) -> IO[bytes]:
         names = [name for name in archive.namelist() if not re.search(r"/$|^__MACOSX/|(^|/)\.\w", name)]
         if "[Content_Types].xml" in names or "content.xml" in names:
-            raise FileError("this is a spreadsheet workbook; save the sheet as CSV")
-        names = [name for name in names if format_of(name)[0]] or names
+            raise FileError("this is an office document, but not an .xlsx workbook; save it as .xlsx or CSV")
+        # Beside a table, a JSON file or a workbook usually describes it.
+        known = [name for name in names if format_of(name)[0]]
+        names = [name for name in known if format_of(name)[0] not in ("json", "xlsx")] or known or names
         if len(names) != 1:
             raise FileError(f"the archive has {len(names)} data files {names[:5]}; extract the one to load")
         self._name = names[0]
@@ -207,7 +272,7 @@ class Source:
     def _spooled(self, stream: IO[bytes]) -> IO[bytes]:
         copy = self._stack.enter_context(tempfile.TemporaryFile())  # noqa: SIM115
         shutil.copyfileobj(stream, copy)
-        copy.flush()
+        copy.seek(0)
         return copy
 
 

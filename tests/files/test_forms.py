@@ -214,7 +214,7 @@ def test_last_row_decides_how_the_first_is_read(files, small_blocks, early, late
         ('{"a":1}\n\n{"a":', {}, 3, None, "invalid JSON"),
         ('{"a":1}\n{"a":1,"a":2}\n', {}, 2, "a", "twice"),
         ('{"a":"\\udc00"}\n', {}, 1, None, "Unicode"),
-        ('[{"a":1}]', {}, 1, None, "one JSON object per line"),
+        ('[{"a":1}]', {"format": "jsonl"}, 1, None, "one JSON object per line"),
         ('{"a":1}', {"skip": 1}, None, None, "does not apply"),
     ],
     ids=lambda value: ascii(value)[:20] if isinstance(value, str) else "",

@@ -66,7 +66,8 @@ def test_interrupt_drops_the_table_unless_another_client_wrote_to_it(store, file
 def test_paths(store, tmp_path):
     for path, problem in (
         (tmp_path / "no", "cannot open"),
-        (tmp_path, "cannot open"),
+        (tmp_path, "no data files"),
+        (tmp_path / "*.csv", "pattern"),
         ("file:///a", "local"),
     ):
         with pytest.raises(FileError, match=problem):
@@ -87,7 +88,6 @@ def test_parquet_types_depend_on_every_row(files):
 
 def test_parquet_errors(files):
     data = parquet({"id": [1, 2, 1], "at": pa.array([0, 0, 1], pa.timestamp("ns")), "list": [[1]] * 3})
-    assert files.error(data).column == "list"
     assert "row 3, column 'at'" in str(files.error(data, ignore="list"))
     assert "also on row 1" in str(files.error(data, ignore=["list", "at"], key="id"))
     assert "truncated" in str(files.error(data[:-9]))

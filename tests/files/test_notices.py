@@ -1,7 +1,12 @@
 """Each guess is reported with its column and the option that settles it."""
 
+import tracemalloc
+from datetime import UTC, date, datetime
+
+import pyarrow as pa
 import pytest
 
+import crescando
 from tests.files.test_forms import column
 
 
@@ -114,3 +119,54 @@ def test_nanoseconds_are_named(files, fields):
     assert "column 'v'" in warning
     assert "microseconds" in warning
     assert values(files) == fields
+
+
+@pytest.mark.parametrize(
+    ("content", "options", "hint", "expected"),
+    [
+        (column('"a', "b", 'c"'), {}, "--quote ''", ["a\n1\tb\n2\tc"]),
+        (column('"a', 'b"', delimiter=","), {}, "--quote ''", ["a\n1,b"]),
+        (column('"a\nb"'), {}, None, ["a\nb"]),
+        (column(1) + "\ufeffID\tv\n1\t2\n", {}, "repeats the header", [1, 2]),
+        ("a,v\n1,2\n,\n", {}, "--raw", [2]),
+        (column("204.118.337"), {}, "may be a code", ["204.118.337"]),
+        (column("204.118.337", delimiter=";"), {}, "may be a code", [204118337]),
+        (column("204.118.337"), {"decimal": ","}, None, [204118337]),
+        (column("2024-03-05 09:00-10:00"), {}, "range", ["2024-03-05 09:00-10:00"]),
+        (column("2024-03-05 16:00-05:00"), {}, None, [datetime(2024, 3, 5, 21, tzinfo=UTC)]),
+        ("a,v\n03.25.2024,04.02.2024\n", {}, "like column 'a'", [date(2024, 4, 2)]),
+        (column("05.03."), {"date_formats": {"v": "%d.%m."}}, "no year", [date(1900, 3, 5)]),
+        (
+            column("2024 10 GMT"),
+            {"date_formats": {"v": "%Y %H %Z"}, "timezone": "Asia/Tokyo"},
+            None,
+            [datetime(2024, 1, 1, 10, tzinfo=UTC)],
+        ),
+    ],
+)
+def test_doubtful_readings_are_reported(files, content, options, hint, expected):
+    assert [hint in each for each in files.load(content, **options).warnings] == [True] * bool(hint)
+    assert values(files) == expected
+
+
+def test_blank_lines_of_a_single_column_may_be_null(files):
+    assert "--raw" in files.load("n\n5\n\n7\n").warnings[0]
+    assert files.load("n\n5\n\n7\n", raw=True).rows == 3
+
+
+def test_table_name_ignores_case(store, tmp_path):
+    store.sql("CREATE TABLE orders (id BIGINT)")
+    (tmp_path / "a.csv").write_text("id\n1\n")
+    assert crescando.load_file(store, tmp_path / "a.csv", "ORDERS").schema.name == "orders"
+
+
+def test_memory_does_not_grow_with_blank_lines(files):
+    content = ",".join(f"c{n}" for n in range(100)) + "\n" * 3_000_000 + "1," * 99 + "1\n"
+    allocated = pa.default_memory_pool().total_bytes_allocated()
+    tracemalloc.start()
+    try:
+        assert files.load(content).rows == 1
+        assert tracemalloc.get_traced_memory()[1] < 60 << 20
+    finally:
+        tracemalloc.stop()
+    assert pa.default_memory_pool().total_bytes_allocated() - allocated < 60 << 20

@@ -1,0 +1,94 @@
+"""Conversion of Parquet and Arrow values to a declared type. As for CSV, only float columns round."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import pyarrow as pa
+import pyarrow.compute as pc
+
+from crescando.client.data.arrow import arrow_table
+from crescando.client.data.columns import null_column
+from crescando.files import dates, numbers
+from crescando.files.base import as_numpy, matches
+from crescando.files.spelling import is_uuid, spell
+from crescando.schema import ColumnDef, DataType
+
+_NUMBER = r"[-+]?(?:(?:\d+\.?\d*|\.\d+)(?:[eE][-+]?\d{1,4})?|(?i:nan|inf|infinity))"
+
+
+def arrow_type(kind: DataType) -> Any:
+    """Return the Arrow type of a column type."""
+    return arrow_table(["x"], [null_column(ColumnDef("x", kind), 0)]).schema.types[0]
+
+
+def is_spelled(stored: Any) -> bool:
+    """Return whether values of a type can enter a string column without ``--type``."""
+    types = pa.types
+    tests = is_wide, is_uuid, types.is_time, types.is_duration, types.is_nested
+    return any(test(stored) for test in tests)
+
+
+def is_wide(stored: Any) -> bool:
+    """Return whether a numeric type has values that no column type holds."""
+    return bool(stored == pa.uint64() or (pa.types.is_decimal(stored) and stored.precision > 18))
+
+
+def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
+    """Convert an array.
+
+    Raises ValueError if a value does not fit, and ``ArrowNotImplementedError`` if the types are unrelated.
+    """
+    stored, target, types = array.type, arrow_type(kind), pa.types
+    if array.null_count == len(array):
+        return pa.nulls(len(array), target)
+    if kind is DataType.STRING:
+        is_decimal = types.is_decimal(stored)
+        is_special = is_decimal or is_uuid(stored) or types.is_nested(stored) or types.is_duration(stored)
+        return spell(array) if is_special else array.cast(target)
+    is_moment = types.is_timestamp(stored) or types.is_date(stored)
+    if kind is DataType.DATE or kind.is_timestamp:
+        if is_moment:
+            return _moments(array, target, timezone)
+        if stored != pa.string():
+            raise pa.ArrowNotImplementedError  # A number has neither a unit nor an epoch.
+    elif is_moment:
+        raise pa.ArrowNotImplementedError
+    is_number = types.is_integer(stored) or types.is_floating(stored) or types.is_decimal(stored)
+    if kind.is_number and stored == pa.string() and not matches(array.drop_null(), _NUMBER).all():
+        raise ValueError
+    if kind.is_exact and (is_number or stored == pa.string()) and not types.is_integer(stored):
+        # Arrow rounds floats to a decimal's scale. Their shortest spelling is what the writer meant.
+        is_lossless = types.is_floating(stored) and kind.is_integer
+        return array.cast(target) if is_lossless else _exact(array.cast(pa.string()), kind)
+    if kind.is_decimal and types.is_integer(stored):
+        return _exact(array.cast(pa.string()), kind)
+    converted = array.cast(target)
+    if kind.is_float and (types.is_floating(stored) or stored == pa.string()):
+        overflowed = array.filter(pc.is_inf(converted)).cast(pa.string())
+        if not matches(overflowed, r"\D*").all():
+            raise ValueError
+    if kind is DataType.BOOL and is_number and not matches(array.drop_null().cast(pa.string()), "0|1").all():
+        raise ValueError
+    return converted
+
+
+def _exact(strings: Any, kind: DataType) -> Any:
+    converted = numbers.convert(strings.fill_null("0"), kind)
+    return pc.if_else(strings.is_valid(), converted, pa.scalar(None, converted.type))
+
+
+def _moments(array: Any, target: Any, timezone: str | None) -> Any:
+    """Convert dates and timestamps. `timezone` applies to values without one; instants keep UTC."""
+    is_zoned = getattr(array.type, "tz", None) is not None
+    # An explicit type drops nanoseconds.
+    local = array.cast(pa.timestamp("us"), safe=getattr(array.type, "unit", "") != "ns")
+    if pa.types.is_date(target):
+        days = local.cast(target)
+        if pc.any(pc.not_equal(days.cast(local.type), local)).as_py():
+            raise ValueError
+        return days
+    if target.tz and not is_zoned:
+        micros = dates.localize(as_numpy(local.cast(pa.int64()).fill_null(0)), timezone)
+        return pa.array(micros, target, mask=as_numpy(local.is_null()))
+    return local.cast(target)

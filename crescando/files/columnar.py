@@ -1,0 +1,251 @@
+"""The readers of Parquet and Arrow IPC, whose files declare their types."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager, suppress
+from functools import partial
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from crescando.client.data.inference import WIDE_SCALE, infer_type
+from crescando.errors import FileError, TypeMismatchError
+from crescando.files import casts
+from crescando.files.base import Batch, Findings, Options, find_name, shown
+from crescando.files.columns import Columns, first_failure
+from crescando.files.dataset import Dataset
+from crescando.files.source import BLOCK_BYTES, Source
+from crescando.files.spelling import decoded
+from crescando.schema import DIGITS_MAX, DataType
+
+_BATCH_ROWS = 65_536
+
+
+class _File:
+    """One file. `types` has its columns, including a named pandas index that is stored only as a range."""
+
+    def __init__(self, source: Source, format: str) -> None:
+        self._source, self._format = source, format
+        with self._reading():
+            schema, n_rows, self._read = (_open_parquet if format == "parquet" else _open_arrow)(source)
+            self.types = {each.name: decoded(pa.nulls(0, each.type)).type for each in schema}
+        if len(self.types) < len(schema):
+            name = max(schema.names, key=schema.names.count)
+            raise FileError("the name occurs twice; rename one", column=name)
+        ranges = {name: each for name, each in _index_ranges(schema) if name not in self.types}
+        self.ranges = {name: each for name, each in ranges.items() if n_rows in (None, len(each))}
+        self.lost = ranges.keys() - self.ranges.keys()
+        """Indexes of a larger frame, as each file of a partitioned one records them."""
+        self.types = dict.fromkeys(self.ranges, pa.int64()) | self.types
+
+    def batches(self, wanted: Sequence[str]) -> Iterator[Batch]:
+        names, n_rows = [name for name in wanted if name in self.types and name not in self.ranges], 0
+        with self._reading():
+            for batch in self._read(names):
+                rows = np.arange(n_rows, n_rows + len(batch))
+                columns = {name: decoded(batch[name]) for name in names}
+                for name in self.ranges.keys() & set(wanted):
+                    columns[name] = pa.array(self.ranges[name].start + rows * self.ranges[name].step)
+                if len(rows):
+                    yield Batch(columns, rows + 1)
+                n_rows += len(rows)
+        if any(len(self.ranges[name]) != n_rows for name in self.ranges.keys() & set(wanted)):
+            problem = "the pandas index in the metadata does not match the rows; omit it with --ignore"
+            raise FileError(problem, column=next(iter(self.ranges)))
+
+    @contextmanager
+    def _reading(self) -> Iterator[None]:
+        try:
+            yield
+        except (pa.ArrowException, OSError, UnicodeError) as error:
+            problem = f"the file is truncated, damaged or not {self._format.title()}"
+            raise FileError(f"{problem} ({str(error).strip()})") from error
+
+
+_Opened = tuple[Any, int | None, Callable[[list[str]], Iterator[Any]]]
+"""A schema, the row count if known, and a function that yields batches with at least the given columns."""
+
+
+def _open_parquet(source: Source) -> _Opened:
+    # Nanoseconds, the default unit of INT96, overflow outside the years 1677 to 2262.
+    file = pq.ParquetFile(
+        source.seekable(),
+        buffer_size=1 << 18,
+        pre_buffer=False,
+        coerce_int96_timestamp_unit="us",
+        page_checksum_verification=True,
+    )
+
+    def read(names: list[str]) -> Iterator[Any]:
+        n_read = 0
+        for index in range(file.num_row_groups):
+            group = file.metadata.row_group(index)
+            n_rows = min(_BATCH_ROWS, 1 + BLOCK_BYTES * group.num_rows // max(1, group.total_byte_size))
+            for batch in file.iter_batches(n_rows, [index], names, use_threads=False):
+                n_read += len(batch)
+                source.position = source.size * n_read // max(1, file.metadata.num_rows)
+                yield batch
+
+    return file.schema_arrow, file.metadata.num_rows, read
+
+
+def _open_arrow(source: Source) -> _Opened:
+    file = source.seekable()
+    magic, size = file.read(4), file.seek(0, 2)
+    file.seek(0)
+    if magic == b"FEA1":
+        from pyarrow import feather
+
+        table = feather.read_table(file, use_threads=False)
+        schema, stored = table.schema, iter(table.to_batches())
+    elif magic == b"ARRO":
+        reader = pa.ipc.open_file(file)
+        schema, stored = reader.schema, map(reader.get_batch, range(reader.num_record_batches))
+    else:
+        stored = pa.ipc.open_stream(file)
+        schema = stored.schema
+
+    def read(names: list[str]) -> Iterator[Any]:
+        for batch in stored:
+            batch.validate(full=True)  # The IPC reader trusts offsets and indices.
+            source.position = source.size * file.tell() // size
+            n_rows = min(_BATCH_ROWS, 1 + BLOCK_BYTES * len(batch) // max(1, batch.get_total_buffer_size()))
+            yield from (batch.slice(start, n_rows) for start in range(0, len(batch), n_rows))
+
+    return schema, None, read
+
+
+def _index_ranges(schema: Any) -> Iterator[tuple[str, range]]:
+    with suppress(ValueError, TypeError, LookupError):  # Absent or foreign metadata.
+        for index in schema.pandas_metadata["index_columns"]:
+            if isinstance(index, dict) and index["kind"] == "range" and index["name"] is not None:
+                yield str(index["name"]), range(index["start"], index["stop"], index["step"])
+
+
+class ColumnarInput:
+    """An `Input` whose types never change."""
+
+    def __init__(self, dataset: Dataset, columns: Columns, options: Options, findings: Findings) -> None:
+        self._dataset, self._options, self._findings = dataset, options, findings
+        self._stored: dict[str, Any] = {}
+        for index in range(len(dataset.paths)):
+            with dataset.open(index) as (source, _):
+                self._merge(_File(source, dataset.format), columns)
+        self._types: dict[str, DataType] = {}
+        self._casts: set[str] = set()
+        for name in columns.add(self._stored):
+            stored = self._stored[name]
+            kind = columns.declared(name) or self._infer(name, stored)
+            if kind is DataType.TIMESTAMP_NTZ and options.timezone and not columns.declared(name):
+                kind = DataType.TIMESTAMP
+            self._types[name] = kind
+            if (kind is DataType.STRING and casts.is_spelled(stored)) or columns.option(name, options.types):
+                self._casts.add(name)
+            if options.timezone and kind is DataType.TIMESTAMP and pa.types.is_timestamp(stored):
+                self._casts.add(name)
+            if kind is DataType.STRING and pa.types.is_nested(stored):
+                findings.notes["nested", name] = f"column {name!r}: nested values are JSON strings"
+
+    def _merge(self, file: _File, columns: Columns) -> None:
+        options, existing = self._options, columns.existing
+        for name in sorted(file.lost):
+            self._warn(name, "this pandas index is not stored with the rows; write it with index=True")
+        for name, kind in file.types.items():
+            if name in file.ranges and existing and not find_name(name, existing.column_names):
+                self._warn(name, "the table has no column for this pandas index, so it was not loaded")
+                continue
+            earlier = self._stored.setdefault(name, kind)
+            if (common := kind if earlier == kind else _common_type(earlier, kind)) is not None:
+                self._stored[name] = common
+            elif all(find_name(key, file.types) != name for key in (*options.types, *options.ignore)):
+                problem = f"the type is {kind} here, but {earlier} in an earlier file; specify --type"
+                raise FileError(problem, column=name)
+
+    def batches(self) -> Iterator[Batch]:
+        """Yield all rows from the start."""
+        return self._read(list(self._types))
+
+    def observe(self, batch: Batch) -> Batch:
+        """Return the batch; its values cannot change the types."""
+        return batch
+
+    def decide(self) -> tuple[dict[str, DataType], bool]:
+        """Return the types."""
+        return self._types, True
+
+    def convert(self, batch: Batch) -> Batch:
+        """Apply the casts. Staging performs the lossless conversions."""
+        arrays = dict(batch.columns)
+        for name in [name for name in arrays if name in self._casts]:
+            array, kind = arrays[name], self._types[name]
+            cast = partial(casts.cast, kind=kind, timezone=self._options.timezone)
+            try:
+                arrays[name] = cast(array)
+            except pa.ArrowNotImplementedError:
+                problem = f"{array.type} cannot become {kind.value}; check --type, or omit it with --ignore"
+                raise FileError(problem, column=name) from None
+            except (ValueError, OverflowError):
+                row = first_failure(cast, array)
+                problem = f"{shown(str(array[row]))} is not a valid {kind.value}; check --type"
+                raise FileError(problem, int(batch.lines[row]), name) from None
+            if pa.types.is_temporal(array.type):
+                self._check_moments(name, array, kind)
+        return Batch(arrays, batch.lines)
+
+    def report(self) -> None:
+        """Do nothing; findings are added as they arise."""
+
+    def _check_moments(self, name: str, array: Any, kind: DataType) -> None:
+        is_zoned = getattr(array.type, "tz", None) is not None
+        if kind is DataType.TIMESTAMP and not is_zoned and not self._options.timezone:
+            self._warn(name, "the values have no time zone and were read as UTC; see --timezone")
+        if kind in (DataType.TIMESTAMP_NTZ, DataType.DATE) and is_zoned:
+            self._warn(name, f"{kind.value} has no time zone, so the values are in UTC; see --type")
+        if kind is not DataType.STRING and getattr(array.type, "unit", "") == "ns":
+            ticks = array.cast(pa.int64())
+            if pc.any(pc.not_equal(pc.multiply(pc.divide(ticks, 1000), 1000), ticks)).as_py():
+                self._warn(name, "nanoseconds were truncated to microseconds")
+
+    def _warn(self, name: str, problem: str) -> None:
+        self._findings.warn(FileError(problem, column=name))
+
+    def _read(self, names: list[str]) -> Iterator[Batch]:
+        return self._dataset.batches(lambda source, _: _File(source, self._dataset.format).batches(names))
+
+    def _infer(self, name: str, stored: Any) -> DataType:
+        if pa.types.is_nested(stored):
+            return DataType.STRING
+        if casts.is_wide(stored):
+            candidates = [DataType.INT64]
+            if pa.types.is_decimal(stored):
+                scales = sorted(range(DIGITS_MAX + 1), key=lambda n: abs(n - min(stored.scale, WIDE_SCALE)))
+                candidates = [DataType.decimal(DIGITS_MAX, scale) for scale in scales]
+            for kind in candidates:
+                with suppress(pa.ArrowInvalid):
+                    for batch in self._read([name]):
+                        for array in batch.columns.values():
+                            array.cast(casts.arrow_type(kind))
+                    return kind
+        elif not (pa.types.is_time(stored) or pa.types.is_duration(stored)):
+            try:
+                return infer_type(name, pa.nulls(0, stored))
+            except TypeMismatchError:
+                raise FileError(
+                    f"no column type holds {stored}; omit it with --ignore", column=name
+                ) from None
+        self._findings.warnings[name] = f"column {name!r} is string, because no other type holds its {stored}"
+        return DataType.STRING
+
+
+def _common_type(first: Any, second: Any) -> Any:
+    """Return the type of a column whose files disagree, or None. Staging checks that each value fits."""
+    if pa.types.is_nested(first) and pa.types.is_nested(second):
+        return first
+    with suppress(pa.ArrowException):
+        schemas = [pa.schema({"x": each}) for each in (first, second)]
+        return pa.unify_schemas(schemas, promote_options="permissive").types[0]
+    return None
