@@ -233,11 +233,11 @@ MIXED = NUMBERS | {"strings": lambda k: {"k": k, "s": k.astype(str)}, "keyless":
 
 @pytest.mark.parametrize(("tables", "size"), [(NUMBERS, (1, 1)), (MIXED, (3, 2))], ids=["one", "replicated"])
 def test_backup_of_a_full_store_restores_under_its_limit(tmp_path, tables, size):
-    with limited(3_000_000, *size) as store:
+    with limited(1_500_000, *size) as store:
         fill(store, tables)
         rows = {name: store.table(name).count() for name in tables}
         crescando.backup(store, tmp_path)
-    with limited(3_000_000, *size) as store:
+    with limited(1_500_000, *size) as store:
         crescando.restore(store, tmp_path)
         assert {name: store.table(name).count() for name in tables} == rows
 
