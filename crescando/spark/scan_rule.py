@@ -95,7 +95,7 @@ def install(session: Any) -> None:
     """Add the rule to a session, once, if possible. Without it, `scan_options` refuses what it can detect."""
     if not is_spark_4_3() or not hasattr(session, "_jsparkSession"):  # Spark Connect exposes no JVM.
         return
-    from py4j.protocol import Py4JError
+    from py4j.protocol import Py4JError  # type: ignore[import-untyped]
 
     experimental = session._jsparkSession.experimental()
     rules = experimental.extraOptimizations().toList()
