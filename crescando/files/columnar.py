@@ -143,7 +143,8 @@ class ColumnarInput:
             if kind is DataType.TIMESTAMP_NTZ and options.timezone and not columns.declared(name):
                 kind = DataType.TIMESTAMP
             self._types[name] = kind
-            if (kind is DataType.STRING and casts.is_spelled(stored)) or columns.option(name, options.types):
+            given = columns.option(name, options.types)
+            if given or (kind is DataType.STRING and casts.is_spelled(stored)):
                 self._casts.add(name)
             if options.timezone and kind is DataType.TIMESTAMP and pa.types.is_timestamp(stored):
                 self._casts.add(name)

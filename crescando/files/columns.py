@@ -31,6 +31,8 @@ class Columns:
         ignored = {find_name(name, self.targets) for name in self._options.ignore} if new else set()
         known = dict.fromkeys(self.existing.column_names if self.existing else new)
         for name in (new := [name for name in new if name not in ignored]):
+            if not name and not self.existing:
+                raise FileError("a column has an empty name; rename it, or omit it with --ignore ''")
             target = find_name(name, known)
             if target is None or (self.existing and target in self.targets.values()):
                 problem = "has no such column" if target is None else f"would get column {target!r} twice"

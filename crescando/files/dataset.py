@@ -109,7 +109,8 @@ class Dataset:
         for folder in {parent for each in found for parent in PurePath(os.path.abspath(each)).parents}:
             _refuse_table_format(str(folder))
         formats = {path: format_of(path)[0] for path in paths}
-        wanted = {format} if format in formats.values() else set(formats.values()) - {None} or {None}
+        present = set(formats.values()) - {None}
+        wanted = {format} if format in present else present or {None}
         # A folder can hold documentation. A pattern names exactly what to load.
         named = set(found)
         if skipped := [path for path in paths if formats[path] not in wanted and path not in named]:

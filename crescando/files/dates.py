@@ -93,8 +93,9 @@ def offset_shapes(strings: Any) -> dict[str, Mask]:
     found = pc.extract_regex(strings, r"[ T](?P<start>\d\d?:\d\d)(?: ?[AaPp][Mm])? ?-(?P<end>\d\d:\d\d)$")
     start, end = (pc.utf8_lpad(each.fill_null(""), 5, "0") for each in found.flatten())
     is_range, ascends = as_numpy(found.is_valid()), as_numpy(pc.less(start, end))
-    is_range = is_range & ~matches(strings, r".*\dT\d.*")
-    return {"offset": ~is_range, "time range": is_range & ascends, "overnight": is_range & ~ascends}
+    # With the T of ISO 8601, or an end before the start, an offset is the more likely reading.
+    is_likely = ~ascends | matches(strings, r".*\dT\d.*")
+    return {"offset": ~is_range, "time range": is_range & ascends, "likely offset": is_range & is_likely}
 
 
 def format_doubt(pattern: str, timezone: str | None) -> str:

@@ -23,7 +23,7 @@ ORIENTS = ("rows", "columns", "single")
 
 _DEPTH_MAX = 4
 _NODES_MAX = 50_000
-_KINDS = {dict: "object", list: "array"}
+_KINDS: dict[type, str] = {dict: "object", list: "array"}
 _HEADERS = ("columns", "fields", "header", "headers")
 _GEOJSON = {"type", "name", "crs", "bbox"}
 
@@ -166,7 +166,7 @@ class _Document:
         """Return the keys that lead to the rows."""
         if (given := self._options.records) is not None:
             return _resolve(root, given)
-        is_row = len(root.members) > 1 and all(find_name(key, self._known) for key in root.members)
+        is_row = all(find_name(key, self._known) for key in root.members)
         if root.kind != "object" or self._options.orient or is_row:
             return ()
         if "features" in root.members and root.members["features"].kinds == {"object"}:
@@ -186,12 +186,14 @@ class _Document:
                     "or --orient rows for a row per member, or --orient single for one row"
                 )
             level = {(*path, key): x for path, each in level.items() for key, x in each.members.items()}
-        # A wrapper with nothing else in it, or an empty result.
-        nested = [key for key, each in root.members.items() if each.kind in ("array", "object")]
-        if len(nested) == 1 and root.size == 1 and not find_name(nested[0], self._known):
-            return (nested[0],)
-        only = root.members[nested[0]] if len(nested) == 1 else root
-        return (nested[0],) if only.kind == "array" and only.kinds <= {"array"} else ()
+        # Without records, the only nested member can still be a table, a list or an empty result.
+        nested = [(key, each) for key, each in root.members.items() if each.kind in ("array", "object")]
+        if len(nested) != 1:
+            return ()
+        ((key, only),) = nested
+        is_foreign = bool(self._known) and not any(find_name(each, self._known) for each in root.members)
+        is_list = only.kind == "array" and (root.size == 1 or is_foreign)
+        return (key,) if is_list or only.kinds == {"array"} else ()
 
     def _report_path(self, path: _Path, shapes: list[_Shape], header: str | None) -> None:
         self._findings.notes["records"] = f"rows: {shown('.'.join(path))}"
@@ -236,6 +238,7 @@ class _Document:
     def _array(self, elements: Iterator[tuple[int, Any]], names: list[str], scalar: str = "value") -> _Rows:
         """Yield a row per element. The first that is not null determines the kind of all."""
         options, n_nulls = self._options, 0
+        first: Any
         line, first = next(elements, (0, None))
         while line and first is None:
             n_nulls += 1

@@ -63,6 +63,7 @@ class Fields:
             self.markers.setdefault(key, []).append(index)
         self.forms: dict[str, Indices] = {}
         self._micros = np.zeros((2, 0), np.int64)
+        self._date_format = ""
 
     def as_written(self) -> Fields:
         """Return the fields with their numbers spelled as in the file."""
@@ -76,7 +77,7 @@ class Fields:
 
     def classify(self, declared: DataType | None, date_format: str | None) -> None:
         """Assign every present value to a form, or to ``other``."""
-        rest = self.present
+        rest, self._date_format = self.present, date_format or ""
         if not date_format and (declared is None or declared.is_number):
             rest = self._match({name: form.pattern for name, form in numbers.FORMS.items()}, rest)
         if len(rest) and (declared in (None, DataType.DATE) or (declared and declared.is_timestamp)):
@@ -132,6 +133,8 @@ class Fields:
             return pa.nulls(len(self._lines))
         is_date = kind is DataType.DATE or kind.is_timestamp
         fix = "specify --date-format" if is_date else "specify --null if it stands for NULL"
+        if self._date_format:
+            fix = "check --date-format" + ", in which %Z matches only UTC" * ("%Z" in self._date_format)
         self._reject("other", f"is not a valid {kind.value}; correct it, or {fix}")
         self._reject("nanoseconds", f"{dates.TOO_PRECISE}; round it, or use a string column")
         if kind.is_number:

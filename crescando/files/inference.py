@@ -291,10 +291,14 @@ class StringInput:
             self._widen(profile, "1e5", "may be a code")
         elif self._layout and self._delimiter != ";" and set(forms) <= set(_GROUPED) and not is_decided:
             self._widen(profile, forms[0], "may be a code", "--decimal ',' reads it as a number")
-        elif "time range" in profile.facts and not profile.having(("offset", "overnight")):
+        elif "time range" in profile.facts and not profile.having(("offset", "likely offset")):
             self._widen(profile, "time range", "may be a range of times instead of having a UTC offset")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
-            self._note(profile, "string, because its values are quoted (--type converts them)")
+            if self._names and not self._layout:
+                # People cannot tell text cells from numeric ones at a glance.
+                self._widen(profile, forms[0], "is in a text cell", "--type converts it")
+            else:
+                self._note(profile, "string, because its values are quoted (--type converts them)")
         else:
             return family
         return ""

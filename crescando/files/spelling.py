@@ -14,7 +14,7 @@ import pyarrow.compute as pc
 from crescando.files.base import as_numpy
 
 _STRINGS = (pa.string(), pa.large_string(), pa.string_view())
-_BINARIES = (pa.binary(), pa.large_binary(), pa.binary_view())
+_BINARIES = (pa.binary(), pa.large_binary())
 
 
 def concat(*parts: Any) -> Any:
@@ -31,11 +31,13 @@ def decoded(array: Any) -> Any:
     """Remove dictionary and run-end encoding, and extension types other than UUID."""
     kind = array.type
     if pa.types.is_dictionary(kind):
-        return decoded(array.dictionary_decode())
+        return decoded(array.dictionary).take(array.indices)  # Arrow cannot take from string views.
     if pa.types.is_run_end_encoded(kind):
         return decoded(pc.run_end_decode(array))
     if isinstance(kind, pa.BaseExtensionType) and not is_uuid(kind):
         return array.storage.cast(pa.bool_()) if kind == pa.bool8() else decoded(array.storage)
+    if kind == pa.binary_view():
+        return array.cast(pa.large_binary())
     return array.cast(pa.string()) if kind in _STRINGS else array
 
 

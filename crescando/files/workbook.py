@@ -112,7 +112,7 @@ class SheetReader:
 
         openpyxl's streaming mode reports neither.
         """
-        has_gaps, merged, tail = False, {}, b""
+        has_gaps, merged, tail = False, dict[str, int](), b""
         with zipfile.ZipFile(self._file) as archive, archive.open(self._sheet._worksheet_path) as stream:
             while chunk := stream.read(1 << 20):
                 data, tail = tail + chunk, chunk[-256:]

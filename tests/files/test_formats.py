@@ -6,6 +6,7 @@ from datetime import UTC, date, datetime, time
 from decimal import Decimal
 
 import pandas as pd
+import polars as pl
 import pyarrow as pa
 import pytest
 from openpyxl import Workbook
@@ -39,7 +40,9 @@ def test_sheet_keeps_the_types_of_its_cells(files):
     ]
     report = files.load(workbook(lambda x: setattr(x["B4"], "number_format", "00000"), a=rows), "in")
     assert report.schema.column_names[:2] == ("id", "zip_code")
-    assert ["skipped 2 rows" in each for each in report.warnings] == [True]
+    title, text = report.warnings
+    assert "skipped 2 rows" in title
+    assert "column 'code': '12' is in a text cell" in text
     assert files.rows() == [
         (1, "01067", "12", 1.234, date(2024, 4, 3), datetime(2024, 4, 3, 5, 6), True, "09:30:00"),
         (2, "50667", "7", None, None, None, None, None),
@@ -75,6 +78,14 @@ def test_arrow(files, form):
     files.load(buffer.getvalue(), "in")
     assert files.rows() == [(1, "a"), (2, None)]
     assert "not Arrow" in str(files.error(buffer.getvalue()[:-20], "in"))
+
+
+def test_arrow_views_as_polars_writes_them(files):
+    buffer = io.BytesIO()
+    frame = pl.DataFrame({"c": pl.Series(["x"], dtype=pl.Categorical), "b": [b"y"], "l": [[b"z"]]})
+    frame.write_ipc(buffer, compression="zstd")
+    files.load(buffer.getvalue())
+    assert files.rows() == [("x", b"y", r'["\\x7a"]')]
 
 
 def test_nested_values_are_json(files):
@@ -147,6 +158,14 @@ def test_partitioned_folder(store, files, tmp_path, suffix, encode, pattern):
     }
     assert not crescando.load_file(store, folder(tmp_path, contents) / pattern, "t").warnings
     assert files.rows() == [(1, 2024, "a/b:"), (2, None, "NA")]
+
+
+def test_skipped_file_and_replaced_column_are_reported(store, files, tmp_path):
+    root = folder(tmp_path, {"README.md": "notes", "k=1/a.csv": "k,v\n2,x\n"})
+    skipped, replaced = crescando.load_file(store, root, "t").warnings
+    assert "README.md" in skipped
+    assert "column 'k'" in replaced
+    assert files.rows() == [("x", 1)]
 
 
 def test_all_files_decide_a_type_and_messages_name_the_file(store, files, tmp_path):

@@ -30,6 +30,8 @@ FEATURE = '{"type":"Feature","id":7,"properties":{"id":"p","n":1},"geometry":{"c
         ('[["a"],["b"]]', {}, "column1", [("a",), ("b",)], "--header"),
         ("[null,1,2.5]", {}, "value", [(None,), (1.0,), (2.5,)], None),
         ('{"a":1,\n"b":"x"}', {}, "a b", TWO[:1], None),
+        ('{"a":1,"b":[]}', {}, "a b", [(1, "[]")], "one row"),
+        ('{"ann":{"age":3}}', {}, "key age", [("ann", 3)], "--orient"),
         ('{"a":1,"b":[1.10]}', {}, "a b", [(1, "[1.10]")], "one row"),
         (
             f'{{"type":"FeatureCollection","features":[{FEATURE}]}}',
