@@ -9,7 +9,7 @@ from typing import Protocol, TypeVar
 
 from crescando.client.store import Store
 
-STALL_S = 300.0
+STALL_S = 3600.0
 """An exit gives up on pending writes if none of them completes, or fails, for this long."""
 
 

@@ -184,7 +184,7 @@ class Subscription:
     def waiter(self) -> Promise[None]:
         """Return a promise that is kept at the next batch, error or close."""
         self._is_awaited = True
-        self._waiters.add(waiter := Promise())
+        self._waiters.add(waiter := Promise[None]())
         return waiter
 
     def wait(self, waiter: Promise[None]) -> Steps[None]:

@@ -178,7 +178,7 @@ class TransactionDesk(Desk):
         if isinstance(handle, WriteHandle):
             handle._mark_read()  # The commit raises unread errors, so the session need not log them.
         elif not isinstance(handle, ReadHandle):
-            self._deferred = [*(each for each in self._deferred if not each._is_read), handle]
+            self._deferred.append(handle)
         return handle
 
     # Statements.

@@ -318,7 +318,9 @@ def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
     requests = plan.requests(sets)
     run.check()
     flights = run.desk.send(requests, [_Many(plan)] * len(requests), requests)
-    return int(run.track(WriteHandle(run.desk, plan.schema, (), flights)).result(run.left_s).affected)
+    handle = run.desk.hand_out(WriteHandle(run.desk, plan.schema, (), flights))
+    run.track(handle)
+    return handle.result(run.left_s).affected
 
 
 @dataclass(frozen=True, slots=True)
