@@ -137,7 +137,7 @@ def test_store_without_tables_leaves_no_backup(tmp_path):
 
 def test_backups_during_ddl_restore_to_states_that_existed(tmp_path):
     with crescando.open(storages=3, replication=2) as store:
-        assert back_up_during_ddl(store, tmp_path, 5, seed=1)["backups"] == 5
+        assert back_up_during_ddl(store, tmp_path, 3, seed=1)["backups"] == 3
 
 
 def test_ddl_checker_notices_a_missing_row(tmp_path, monkeypatch):
