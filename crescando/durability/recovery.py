@@ -8,25 +8,21 @@ all of them or none, even if the crash came before every owner had logged it. Re
 from __future__ import annotations
 
 import logging
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from itertools import chain
 
 from crescando.durability import format as stored
 from crescando.durability.checkpoint import MANIFEST, load_records, read_manifest, read_pieces
-from crescando.durability.convert import Replayed, directory_of, replayed, schemas_of, scope_of, step_of
+from crescando.durability.convert import directory_of, schemas_of, scope_of, step_of
 from crescando.durability.disk import DRAFT, Source, damaged
 from crescando.durability.log import LogReader, segment_path, segments
+from crescando.durability.replay import Stream, batches, entries_of, interleaved, reclaiming
 from crescando.engine.base import Engine
-from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.shape import Operation
 from crescando.errors import DiskError
 from crescando.roles.storage.bulk.migration_worker import TableChange
 from crescando.scopes import common, merged, subtract
 from crescando.types import FULL_RING, ProcessId, Scope
-
-BATCH_ROWS = 4096
-"""Operations or inserted rows that share one scan during replay."""
 
 _log = logging.getLogger(__name__)
 
@@ -81,18 +77,16 @@ class Replica:
         """The directory's name."""
         return self.folder.rpartition("/")[2]
 
-    def since_checkpoint(self) -> Iterator[Replayed]:
-        """Yield the entries that the checkpoint does not contain."""
-        for record in LogReader(self.source, self.folder, self.manifest.number):
-            yield from replayed(record)
+    def since_checkpoint(self) -> Stream:
+        """Return the entries that the checkpoint does not contain."""
+        return entries_of(LogReader(self.source, self.folder, self.manifest.number))
 
-    def after(self, position: int) -> Iterator[Replayed]:
-        """Yield the retained entries above a position."""
+    def after(self, position: int) -> Stream:
+        """Return the retained entries above a position."""
         first, present = self.manifest.number, segments(self.source, self.folder)
         while first - 1 in present and position < self.manifest.position:
             first -= 1
-        for record in LogReader(self.source, self.folder, first):
-            yield from replayed(record, position)
+        return entries_of(LogReader(self.source, self.folder, first), position)
 
 
 class Recovery:
@@ -151,12 +145,11 @@ class Recovery:
             if not part:
                 continue
             lacking = subtract(lacking, part)
-            tail = self._tail(replica)
             target = engine if is_first else scratch()
-            _rebuild(target, replica, part, tail)
+            _rebuild(target, replica, part, self._tail(replica))
             if is_first:
                 engine.set_arcs(arcs)
-                is_unchanged = not (tail or replica.has_log or replica.manifest.loads)
+                is_unchanged = not (replica.has_log or replica.manifest.loads or any(self._tail(replica)))
                 same = replica if is_unchanged and merged(arcs) == replica.scope else None
             else:
                 _copy(target, part, engine)
@@ -189,15 +182,11 @@ class Recovery:
         node = directory_of(me).rpartition(".")[0]
         return sorted(self._current, key=lambda each: each.name.rpartition(".")[0] != node)
 
-    def _tail(self, replica: Replica) -> list[Replayed]:
+    def _tail(self, replica: Replica) -> Stream:
         """Return what other processes logged after the end of a replica's log."""
-        entries = {
-            (entry.position, entry.step if isinstance(entry, Operation) else -1): entry
-            for other in self._replicas
-            if other.position > replica.position
-            for entry in other.after(replica.position)
-        }
-        return [entries[key] for key in sorted(entries)]
+        return interleaved(
+            [x.after(replica.position) for x in self._replicas if x.position > replica.position]
+        )
 
 
 def _copy(source: Engine, scope: Scope, target: Engine) -> None:
@@ -221,7 +210,7 @@ def _has_data(source: Source, folder: str) -> bool:
     return len(names) > 1 or segments(source, folder) != [1] or bool(source.read(segment_path(folder, 1)))
 
 
-def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: list[Replayed]) -> None:
+def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: Stream) -> None:
     manifest = replica.manifest
     engine.set_arcs(scope)
     tables = schemas_of(manifest.state)
@@ -231,7 +220,7 @@ def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: list[Replayed
     for piece in read_pieces(replica.source, replica.folder, manifest, scope):
         engine.take_in(piece)
     loads = {load.begin.load for load in manifest.loads}
-    for step in _batched(chain(replica.since_checkpoint(), tail)):
+    for step in reclaiming(engine, batches(chain(replica.since_checkpoint(), tail), tables)):
         if isinstance(step, stored.Change):
             engine.execute([step_of(event, step.position) for event in step.loads])
             loads.update(event.load for event in step.loads)
@@ -249,21 +238,3 @@ def _rebuild(engine: Engine, replica: Replica, scope: Scope, tail: list[Replayed
     # The clients of uncommitted loads are gone. Aborting a finished load does nothing.
     engine.execute([step_of(stored.LoadEvent("abort", load), replica.position) for load in sorted(loads)])
     engine.take_in(load_records(()))
-
-
-def _batched(entries: Iterable[Replayed]) -> Iterator[list[Operation | LoadStep] | stored.Change]:
-    batch: list[Operation | LoadStep] = []
-    n_rows = 0
-    for entry in entries:
-        is_write = isinstance(entry, Operation)
-        # The writes of a transaction share a position and must share a batch.
-        if batch and (not is_write or (n_rows >= BATCH_ROWS and entry.position != batch[-1].position)):
-            yield batch
-            batch, n_rows = [], 0
-        if isinstance(entry, Operation):
-            batch.append(entry)
-            n_rows += len(entry.parameters[0]) if entry.shape.columns else 1
-        else:
-            yield entry if isinstance(entry, stored.Change) else [entry]
-    if batch:
-        yield batch

@@ -1,5 +1,8 @@
 """Replay combines only log records whose cost is bounded, and merges logs without losing an entry."""
 
+import shutil
+import tracemalloc
+
 import numpy as np
 import pytest
 
@@ -70,3 +73,24 @@ def test_deleted_rows_of_idle_tables_are_freed(tmp_path):
         engine.execute([Operation(2, REPLAYER, 2, Shape(Kind.DELETE, table, 0), (), ())])
         assert engine.statistics()["bytes"] < 2 * replay.RECLAIM_BYTES
     assert engine.statistics()["dirty_rows"] == 16 * len(keys)
+
+
+def test_recovery_allocates_about_as_much_as_the_writes_did(tmp_path):
+    keys = np.arange(20_000)
+    tracemalloc.start()
+    try:
+        with crescando.open(tmp_path / "db") as store:
+            rows = {"k": keys, "n": 0 * keys}
+            store.create_table("t", like=rows, primary_key="k").insert(rows).result()
+            store.cluster.checkpoint()
+            tracemalloc.reset_peak()
+            for _ in range(40):
+                store.table("t").update(None, "n = n + 1").result()
+            running = tracemalloc.get_traced_memory()[1]
+            shutil.copytree(tmp_path / "db", tmp_path / "crashed")
+        tracemalloc.reset_peak()
+        with crescando.open(tmp_path / "crashed") as store:
+            assert tracemalloc.get_traced_memory()[1] < running + (8 << 20)
+            assert store.table("t").count("n = 40") == len(keys)
+    finally:
+        tracemalloc.stop()
