@@ -153,8 +153,6 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
         How many rows each table has, arc by arc, and about how many bytes.
     absent : tuple of int
         The ids of the pinned tables that the routing Config stores elsewhere.
-    n_unpinned : int
-        The number of other tables in the catalog at the position.
     """
 
     position: int
@@ -163,7 +161,6 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
     rows: tuple[tuple[int, ...], ...]
     sizes: tuple[tuple[int, ...], ...]
     absent: tuple[int, ...] = ()
-    n_unpinned: int = 0
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, tag="hold"):

@@ -88,8 +88,8 @@ def check_control(
 def _check_pin(sender: ProcessId, body: Pin, catalog: Catalog) -> None:
     if sender.role != "client":
         raise Refusal(f"{sender} is not a client; only clients can pin tables")
-    if not 0 < len(set(body.tables)) == len(body.tables):
-        raise Refusal("a pin must name at least one table, without duplicates")
+    if len(set(body.tables)) != len(body.tables):
+        raise Refusal("a pin must not name a table twice")
     if not 0 < body.lease_s <= LEASE_S_MAX:
         raise Refusal(
             f"a pin's lease must be more than 0 and at most {LEASE_S_MAX:.0f} s, not {body.lease_s} s"

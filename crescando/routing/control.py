@@ -242,7 +242,7 @@ class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
     Attributes
     ----------
     tables : tuple of int
-        Catalog ids.
+        Catalog ids; empty for all tables that exist at this position.
     lease_s : float
         How long, counted by each process from when this is delivered to it.
     """

@@ -421,7 +421,7 @@ class TableConfig:
             case ReportHeadroom():
                 return self._with(headroom=state.headroom.after(sender, body))
             case Pin(pinned):
-                for table in pinned:
+                for table in pinned or self._tables:
                     if is_strict and self._tables[table].fault:
                         raise Refusal(self._tables[table].fault)
                 return self

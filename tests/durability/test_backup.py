@@ -121,6 +121,19 @@ def test_backup_includes_ddl_that_precedes_its_position(tmp_path, monkeypatch, s
         assert crescando.backup(store, tmp_path).rows == rows
 
 
+def test_backup_is_not_starved_by_ddl_before_every_pin(tmp_path, monkeypatch):
+    with crescando.open(timeout_s=10) as store:
+        store.sql("CREATE TABLE a (k INTEGER)")
+        pin, other, numbers = LoopBackend.pin, store.session("ddl"), itertools.count()
+
+        def late(self, *arguments):
+            other.sql(f"CREATE TABLE t{next(numbers)} (k INTEGER)")
+            return pin(self, *arguments)
+
+        monkeypatch.setattr(LoopBackend, "pin", late)
+        assert crescando.backup(store, tmp_path).rows == {"a": 0, "t0": 0}
+
+
 def test_pin_of_a_name_follows_a_recreated_table(monkeypatch):
     with crescando.open() as store:
         store.sql("CREATE TABLE a (k INTEGER)")

@@ -487,7 +487,7 @@ def _config_destset(view: View, message: Message) -> Mapping[ProcessId, Scope] |
         case Pin(pinned, lease_s):
             known = {table.id for table in view.tables}
             is_allowed = sender.role == "client" and 0 < lease_s <= 86_400
-            is_allowed = is_allowed and len(set(pinned)) == len(pinned) > 0 and known.issuperset(pinned)
+            is_allowed = is_allowed and len(set(pinned)) == len(pinned) and known.issuperset(pinned)
     if (
         isinstance(body, CreateTable | DropTable | AddColumn | DropColumn | RenameColumn)
         and sender.role == "storage"

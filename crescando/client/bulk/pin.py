@@ -54,6 +54,7 @@ from crescando.protocol.pins import (
     Renew,
     parts_of,
 )
+from crescando.schema import TableSchema
 from crescando.scopes import covers, merged
 from crescando.types import FULL_RING, KeyRange, ProcessId
 
@@ -188,57 +189,41 @@ def pin(desk: Desk, tables: Sequence[str], lease_s: float, timeout_s: float | No
     deadline = _Deadline(desk, timeout_s, "the request to pin a snapshot")
     if not tables or not all(isinstance(name, str) for name in tables):
         raise StatementError("name the tables to be pinned, such as store.pin('flights', 'seats')")
-    return _pin(desk, tables, lease_s, deadline)
+    while True:
+        catalog = deadline.wait(desk.backend.refresh_catalog())
+        for name in tables:
+            if name not in catalog:
+                raise UnknownTableError(name, tuple(catalog))
+        try:
+            return _pin(desk, tuple(catalog[name].id for name in dict.fromkeys(tables)), lease_s, deadline)
+        except RefusedError as error:
+            # A name may denote a new table by now.
+            if not error.reason.startswith(_DROPPED) or not deadline.left_s():
+                raise
 
 
 def pin_all(desk: Desk) -> Pinned:
     """Pin exactly the tables that exist at the pin's position; raises `SpecError` if there are none."""
     desk.check_usable()
-    return _pin(desk, None, LEASE_S_DEFAULT, _Deadline(desk, None, "the request to pin all tables"))
+    return _pin(desk, (), LEASE_S_DEFAULT, _Deadline(desk, None, "the request to pin all tables"))
 
 
-def _pin(desk: Desk, names: Sequence[str] | None, lease_s: float, deadline: _Deadline) -> Pinned:
-    """Pin some tables, or all. A pin names table ids, so it is repeated if concurrent DDL outdates them."""
-    while True:
-        catalog = deadline.wait(desk.backend.refresh_catalog())
-        if names is None and not catalog:
-            raise SpecError("the store has no tables; check that it is the intended one")
-        for name in names or ():
-            if name not in catalog:
-                raise UnknownTableError(name, tuple(catalog))
-        ids = tuple(catalog[name].id for name in dict.fromkeys(names or catalog))
-        try:
-            pinned = _try_pin(desk, ids, lease_s, deadline, is_all=names is None)
-        except RefusedError as error:
-            if not error.reason.startswith(_DROPPED):
-                raise
-            pinned = None
-        if pinned is not None:
-            return pinned
-        if not deadline.left_s():
-            raise DeadlineError("tables were created or dropped during every attempt to pin them; try again")
-
-
-def _try_pin(
-    desk: Desk, ids: tuple[int, ...], lease_s: float, deadline: _Deadline, *, is_all: bool
-) -> Pinned | None:
-    """Order one pin; return None if it was to hold all tables and one was created before it."""
+def _pin(desk: Desk, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) -> Pinned:
+    """Pin tables by id; without ids, all of them."""
     ordered = desk.backend.pin(ids, lease_s)
-    pinned = None
     try:
         pin_id = deadline.wait(ordered)
         asked: set[ProcessId] = set()
-        holdings = _gather(desk, pin_id, ids, asked, deadline)
-        position, arcs = _united(holdings)
-        holding = holdings[arcs[0].owners[0]]
-        if not (is_all and holding.n_unpinned):
-            ticket = PinTicket(pin_id, position, holding.tables, tuple(sorted(asked)), lease_s)
-            pinned = Pinned(desk, ticket, {table: _united(_storing(holdings, table))[1] for table in ids})
-    finally:
-        if pinned is None:
-            # The lease ends the pin on any process that the release does not reach.
-            ordered.add_done_callback(lambda ordered: _release(desk, ordered))
-    return pinned
+        holdings = _gather(desk, pin_id, asked, deadline)
+        schemas = _tables_of(holdings)
+        if not schemas:
+            raise SpecError("the store has no tables; check that it is the intended one")
+        ticket = PinTicket(pin_id, _united(holdings)[0], schemas, tuple(sorted(asked)), lease_s)
+        return Pinned(desk, ticket, {each.id: _united(_storing(holdings, each.id))[1] for each in schemas})
+    except BaseException:
+        # The lease ends the pin on any process that the release does not reach.
+        ordered.add_done_callback(lambda ordered: _release(desk, ordered))
+        raise
 
 
 def _release(desk: Desk, ordered: Future[PinId]) -> None:
@@ -254,7 +239,7 @@ def _release(desk: Desk, ordered: Future[PinId]) -> None:
 
 
 def _gather(
-    desk: Desk, pin_id: PinId, tables: Sequence[int], everybody: set[ProcessId], deadline: _Deadline
+    desk: Desk, pin_id: PinId, everybody: set[ProcessId], deadline: _Deadline
 ) -> dict[ProcessId, Holding]:
     """Ask everybody what they hold, until every range has a holder, and a little longer for stand-ins.
 
@@ -281,9 +266,9 @@ def _gather(
             else:
                 faults[process] = answer.text if isinstance(answer, PinFault) else str(answer)
         now_s = time.monotonic()
-        if covered_s is None and all(
-            covers(_arcs_of(_storing(holdings, table)), (FULL_RING,)) for table in tables
-        ):
+        tables = _tables_of(holdings)
+        is_covered = all(covers(_arcs_of(_storing(holdings, each.id)), (FULL_RING,)) for each in tables)
+        if covered_s is None and holdings and is_covered:
             covered_s = now_s
         if covered_s is not None and (not asked or now_s > covered_s + STANDINS_S):
             return holdings
@@ -297,6 +282,11 @@ def _gather(
             again = [process for process in deadline.wait(backend.holders()) if process not in holdings]
             asked = {process: backend.ask_pinned(process, Hold(pin_id)) for process in again}
             everybody.update(asked)
+
+
+def _tables_of(holdings: dict[ProcessId, Holding]) -> tuple[TableSchema, ...]:
+    """Return the pinned tables, which every process reports alike."""
+    return next((holding.tables for holding in holdings.values()), ())
 
 
 def _storing(holdings: dict[ProcessId, Holding], table: int) -> dict[ProcessId, Holding]:

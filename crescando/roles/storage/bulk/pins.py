@@ -66,8 +66,6 @@ class _Pin:
         How long its lease was when it was given last.
     absent : tuple of int
         The pinned tables that this process does not store.
-    n_unpinned : int
-        The number of other tables in the catalog.
     holding : Holding or None
         None until it is taken.
     waiting : list of (ProcessId, int, PinQuestion)
@@ -77,7 +75,6 @@ class _Pin:
     until_s: float
     lease_s: float
     absent: tuple[int, ...]
-    n_unpinned: int
     holding: Holding | None = None
     waiting: list[tuple[ProcessId, int, PinQuestion]] = field(default_factory=list)
 
@@ -140,11 +137,11 @@ class Pins:
                 "snapshots",
             )
             return
-        absent = tuple(table for table in body.tables if not config.stores(self.me, table))
-        n_unpinned = len({table.id for table in config.tables}.difference(body.tables))
-        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent, n_unpinned)
+        tables = body.tables or tuple(table.id for table in config.tables)
+        absent = tuple(table for table in tables if not config.stores(self.me, table))
+        self._pins[pin] = _Pin(now_s + body.lease_s, body.lease_s, absent)
         owned = config.owned_arcs(self.me)
-        self._put(TakePin(pin, body.tables, owned, at, self._limits.pinned_bytes), at)
+        self._put(TakePin(pin, tables, owned, at, self._limits.pinned_bytes), at)
 
     # Questions.
 
@@ -306,7 +303,7 @@ class Pins:
         if isinstance(taken, PinFault):
             self._end(pin, taken.text)
             return
-        known.holding = msgspec.structs.replace(taken, absent=known.absent, n_unpinned=known.n_unpinned)
+        known.holding = msgspec.structs.replace(taken, absent=known.absent)
         waiting, known.waiting = known.waiting, []
         for peer, request, question in waiting:
             self.on_message(peer, AskPinned(request, question), now_s)
