@@ -89,7 +89,7 @@ LOOPS ?= 25
 torture: $(READY) ## Kill, pause and partition real processes during ring changes (LOOPS=25)
 	$(BIN)/python -m tests.nodes.torture --loops $(LOOPS)
 
-torture-disk: $(READY) ## Kill a durable embedded store 100 times and a whole cluster 20 times
+torture-disk: $(READY) ## Kill durable stores and clusters, back up during DDL, and mount volumes late
 	$(BIN)/python -m tests.durability.torture
 
 DISK_SEEDS ?= 1000
