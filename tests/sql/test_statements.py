@@ -4,6 +4,7 @@ import asyncio
 import datetime as dt
 import re
 import threading
+from concurrent.futures import Future
 from decimal import Decimal
 from unittest.mock import Mock
 
@@ -291,3 +292,22 @@ def test_close_waits_for_queued_statements(store):
     assert handle.result().affected == 2
     with pytest.raises(errors.ClosedError):
         session.sql_nowait("SELECT 1")
+
+
+def test_create_table_as_that_times_out_during_creation_leaves_no_table(monkeypatch):
+    with crescando.open() as store:
+        backend = store._desk.backend
+        create = backend.create_table
+
+        def slow_create(schema):
+            late = Future()
+            create(schema).add_done_callback(
+                lambda done: threading.Timer(0.6, late.set_result, [done.result()]).start()
+            )
+            return late
+
+        store.sql("SELECT 1")
+        monkeypatch.setattr(backend, "create_table", slow_create)
+        with pytest.raises(errors.DeadlineError):
+            store.sql("CREATE TABLE copied AS SELECT 1 AS id", timeout_s=0.5)
+        assert list(store.tables()) == []

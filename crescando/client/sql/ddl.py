@@ -204,8 +204,10 @@ class _Create(Plan):
             answer = plan_query(context, context.parsed.tree).run(run, params)
             columns = columns or list(map(ColumnDef, answer.names, answer.types))
         run.check()
+        creation = run.desk.backend.create_table(self._schema(name, columns))
         try:
-            run.wait(run.desk.backend.create_table(self._schema(name, columns)))
+            # Even after the deadline, CREATE TABLE AS must learn whether there is an empty table to drop.
+            (run if answer is None else Run(run.desk, run.desk.timeout_s)).wait(creation)
         except RefusedError:
             if self._may_exist and name in run.catalog():
                 return
