@@ -12,7 +12,7 @@ import os
 import re
 import uuid
 from collections.abc import Callable, Generator, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
+from concurrent.futures import Future, wait
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
@@ -25,6 +25,7 @@ import pyarrow.compute as pc
 
 from crescando.client.bulk.chunks import CHUNK_BYTES_MAX
 from crescando.client.bulk.load import Load, StagedPart
+from crescando.client.futures.workers import Workers
 from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import take_in
@@ -310,11 +311,20 @@ def _check(options: Options, format: str | None, on_conflict: str, encoding: str
 
 def _prefetched(batches: Iterator[Batch]) -> Generator[Batch, None, None]:
     """Read one batch ahead in a thread; Arrow and the decompressors release the GIL."""
-    with ThreadPoolExecutor(1, "crescando-file") as pool:
-        future = pool.submit(next, batches, None)
+    reader = Workers(1, "crescando-file")
+
+    def read_next() -> Future[Batch | None]:
+        future: Future[Batch | None] = Future()
+        reader.submit(future, lambda: next(batches, None))
+        return future
+
+    future = read_next()
+    try:
         while (batch := future.result()) is not None:
-            future = pool.submit(next, batches, None)
+            future = read_next()
             yield batch
+    finally:
+        wait([future])  # The caller closes the file next.
 
 
 class _Loader:
