@@ -59,7 +59,7 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
     starts = offsets[rows].astype(np.int64)
     lengths = offsets[rows + 1].astype(np.int64) - starts
     leader = first_alike(heap, starts, lengths, fingerprint_slices(heap, starts, lengths))
-    fresh = np.unique(leader)
+    fresh = (leader == np.arange(len(leader))).nonzero()[0]
     numbers = np.zeros(len(offsets) - 1, np.int32)
     numbers[rows] = np.searchsorted(fresh, leader)
     return numbers, rows[fresh]

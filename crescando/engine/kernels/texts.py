@@ -354,7 +354,7 @@ def intern_slices(
     if len(missing) == 0:
         return codes.astype(np.int32), first, done
     leader = missing[first_alike(sought, starts[missing], lengths[missing], hashes[missing])]
-    fresh = np.unique(leader)
+    fresh = missing[leader == missing]
     codes[missing] = first + np.searchsorted(fresh, leader)
     if len(fresh) > room:
         done, fresh = int(fresh[room]), fresh[:room]
