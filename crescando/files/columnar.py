@@ -80,6 +80,14 @@ def _open_parquet(source: Source) -> _Opened:
         page_checksum_verification=True,
     )
 
+    # Spark writes instants as INT96, a type that Arrow reads without a zone.
+    is_spark = b"org.apache.spark.version" in (file.metadata.metadata or {})
+    instants = {each.path for each in file.schema if is_spark and each.physical_type == "INT96"}
+
+    def zoned(schema: Any) -> Any:
+        fields = [x.with_type(pa.timestamp("us", "UTC")) if x.name in instants else x for x in schema]
+        return pa.schema(fields, schema.metadata)
+
     def read(names: list[str]) -> Iterator[Any]:
         n_read = 0
         for index in range(file.num_row_groups):
@@ -88,9 +96,9 @@ def _open_parquet(source: Source) -> _Opened:
             for batch in file.iter_batches(n_rows, [index], names, use_threads=False):
                 n_read += len(batch)
                 source.position = source.size * n_read // max(1, file.metadata.num_rows)
-                yield batch
+                yield batch.cast(zoned(batch.schema)) if instants.intersection(names) else batch
 
-    return file.schema_arrow, file.metadata.num_rows, read
+    return zoned(file.schema_arrow), file.metadata.num_rows, read
 
 
 def _open_arrow(source: Source) -> _Opened:

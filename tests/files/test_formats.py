@@ -8,6 +8,7 @@ from decimal import Decimal
 import pandas as pd
 import polars as pl
 import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from openpyxl import Workbook
 from pyarrow import feather
@@ -190,3 +191,16 @@ def test_folder_errors(store, tmp_path, contents, message):
     with pytest.raises(FileError, match=message):
         crescando.load_file(store, folder(tmp_path, contents), "t", key="id")
     assert not store.tables()
+
+
+def test_int96_timestamps_written_by_spark_are_instants(tmp_path):
+    seen = datetime(2013, 1, 1, 5, tzinfo=UTC)
+    table = pa.table({"seen": [seen]}, metadata={"org.apache.spark.version": "4.1.0"})
+    with pq.ParquetWriter(
+        tmp_path / "a.parquet", table.schema, use_deprecated_int96_timestamps=True, store_schema=False
+    ) as writer:
+        writer.write(table)
+        writer.add_key_value_metadata(table.schema.metadata)
+    with crescando.open() as store:
+        assert not crescando.load_file(store, tmp_path / "a.parquet", "t").warnings
+        assert store.sql("SELECT seen FROM t").rows() == [(seen,)]
