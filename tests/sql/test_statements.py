@@ -311,3 +311,13 @@ def test_create_table_as_that_times_out_during_creation_leaves_no_table(monkeypa
         with pytest.raises(errors.DeadlineError):
             store.sql("CREATE TABLE copied AS SELECT 1 AS id", timeout_s=0.5)
         assert list(store.tables()) == []
+
+
+@pytest.mark.parametrize("statement", ["{}", "DELETE FROM t WHERE id < ({})"])
+def test_timeout_before_any_write_reports_no_effect(statement):
+    endless = "WITH RECURSIVE up(n) AS (SELECT 0 UNION ALL SELECT n + 1 FROM up) SELECT max(n) FROM up"
+    with crescando.open() as store:
+        store.sql("CREATE TABLE t AS SELECT 1 AS id")
+        with pytest.raises(errors.DeadlineError, match="had no effect") as caught:
+            store.sql(statement.format(endless), timeout_s=0.2)
+        assert caught.value.applied == "no"

@@ -112,7 +112,9 @@ class Executor:
         params = _copied(params)
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
         if (control := self._control(text, params, seconds)) is not None:
-            return self._blocking(Run(self._desk, seconds), control)
+            run = Run(self._desk, seconds)
+            run.may_change = True
+            return self._blocking(run, control)
         run = Run(self._begun or self._desk, seconds)
         return self._blocking(run, partial(self._retrying, text, run, partial(_execute, run, params)))
 
@@ -139,7 +141,7 @@ class Executor:
             run.abandon()
             if error.applied == "no":
                 raise
-            if run.desk.home is not run.desk and not run.is_ddl:
+            if not run.is_ddl and (run.desk.home is not run.desk or not run.may_change):
                 raise run.expired() from None
             raise DeadlineError(
                 f"the statement did not complete within {run.timeout_s:g} s and was cancelled; "

@@ -20,12 +20,21 @@ _log = logging.getLogger(__name__)
 class Run:
     """One execution of a statement. Any thread may call `cancel`."""
 
-    __slots__ = ("_end_s", "_is_abandoned", "_is_cancelled", "_step", "desk", "is_ddl", "timeout_s")
+    __slots__ = (
+        "_end_s",
+        "_is_abandoned",
+        "_is_cancelled",
+        "_step",
+        "desk",
+        "is_ddl",
+        "may_change",
+        "timeout_s",
+    )
 
     def __init__(self, desk: Desk, timeout_s: float) -> None:
         self.desk, self.timeout_s = desk, timeout_s
         self._end_s = time.monotonic() + timeout_s
-        self._is_cancelled = self._is_abandoned = self.is_ddl = False
+        self._is_cancelled = self._is_abandoned = self.is_ddl = self.may_change = False
         self._step: Any = None
 
     @property
@@ -39,6 +48,7 @@ class Run:
             raise ReadCancelledError(_CANCELLED)
         if is_change and time.monotonic() >= self._end_s:
             raise self.expired()
+        self.may_change |= is_change
 
     def expired(self) -> DeadlineError:
         """Return the error for a deadline that passed before anything was changed."""
