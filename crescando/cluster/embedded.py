@@ -408,19 +408,15 @@ def describe(spec: ClusterSpec, path: Path | None = None) -> str:
 
 
 def _check_labelled_nodes(spec: ClusterSpec) -> None:
-    """Report labels of nodes that do not exist, unless they are evidently meant for later standbys."""
+    """Warn of labels for nodes that do not exist. They are not refused, since a standby may follow."""
     initial = [f"s{n}" for n in range(1, spec.storages + 1)]
     others = [node for node in spec.labels if node not in initial]
-    if others and (unlabelled := [node for node in initial if node not in spec.labels]):
-        raise SpecError(
-            f"labels names the unknown node {others[0]!r} but omits {unlabelled[0]!r}; the storage nodes are "
-            f"{', '.join(initial)}. Correct the name, or list all of them in addition to a later standby"
-        )
     following = {f"s{spec.storages + n}" for n in range(1, len(others) + 1)}
-    if unexpected := [node for node in others if node not in following]:
+    is_complete = all(node in spec.labels for node in initial)
+    if unexpected := [node for node in others if not (is_complete and node in following)]:
         warnings.warn(
-            f"labels names the unknown node {unexpected[0]!r}; its labels have no effect until "
-            f"start_storage({unexpected[0]!r}) starts it",
+            f"labels names the unknown node {unexpected[0]!r}; the storage nodes are {', '.join(initial)}. "
+            f"Correct the name, or start the node with start_storage({unexpected[0]!r})",
             stacklevel=3,
         )
 
@@ -460,8 +456,8 @@ def open(  # The verb that users know.
     transport, consensus, routing, engine, placement : str or callable, optional
         A plug-in's name, a factory or the result of `crescando.plugin`; see `ClusterSpec`.
     labels : mapping, optional
-        Labels of storage nodes, such as ``{"s1": {"region": "eu"}}``. Nodes that are started later can
-        be named only in addition to all initial ones.
+        Labels of storage nodes, such as ``{"s1": {"region": "eu"}}``. An unknown node causes a warning;
+        its labels apply if it is started later.
     spec : ClusterSpec, optional
         The complete settings. Cannot be combined with the counts; plug-ins and labels override it.
     seed : int, optional

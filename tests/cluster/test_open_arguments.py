@@ -14,10 +14,6 @@ EU = {"region": "eu"}
 @pytest.mark.parametrize(
     ("arguments", "problem"),
     [
-        ({"labels": {"s9": EU}}, "unknown node 's9'"),
-        ({"labels": {"s1": EU, "S2": EU}, "storages": 2}, "unknown node 'S2' but omits 's2'"),
-        ({"labels": {"s1": EU, "s3": EU}, "storages": 2}, "unknown node 's3'"),
-        ({"spec": ClusterSpec(labels={"r1": EU})}, "unknown node 'r1'"),
         ({"spec": {"storages": 2}}, "must be a ClusterSpec"),
         ({"timeout_s": -1}, "timeout"),
     ],
@@ -37,3 +33,17 @@ def test_labels_of_later_standbys_apply():
         for node in (None, "spare"):
             process = store.cluster.start_storage(node, timeout_s=60)
             assert store.cluster.config().labels_of(process) == EU
+
+
+@pytest.mark.parametrize(
+    ("arguments", "problem"),
+    [
+        ({"labels": {"s9": EU}}, "unknown node 's9'"),
+        ({"labels": {"s1": EU, "S2": EU}, "storages": 2}, "unknown node 'S2'"),
+        ({"labels": {"s1": EU, "s3": EU}, "storages": 2}, "unknown node 's3'"),
+        ({"spec": ClusterSpec(labels={"r1": EU})}, "unknown node 'r1'"),
+    ],
+)
+def test_labels_of_an_unknown_node_cause_a_warning(arguments, problem):
+    with pytest.warns(UserWarning, match=problem):
+        crescando.open(**arguments).close()
