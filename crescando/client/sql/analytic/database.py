@@ -88,7 +88,7 @@ class Database:
         self._callbacks: set[Callback] = set()
         self.root: Any = duckdb.connect(config=_CONFIG)
         *arguments, result = map(self.root.sqltype, ("VARCHAR", "VARCHAR", "BIGINT", "DOUBLE"))
-        self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")
+        self.root.create_function(QUOTIENT, quotient, arguments, result, type="arrow")  # type: ignore[call-overload]
         self.root.execute("SET disabled_filesystems = 'LocalFileSystem'; SET lock_configuration = true")
 
     def run(self, program: Program, tables: list[Pages], cancellation: Cancellation) -> list[Column]:
