@@ -136,6 +136,10 @@ bench: kernels ## Ordinary calls on the flights against DuckDB, SQLite, PostgreS
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.application $(BENCH)
 
+bench-shared: kernels ## Unplanned statements of many kinds against DuckDB and PostgreSQL
+	$(INSTALL) -e '.[bench-engine]' matplotlib
+	$(BIN)/python -m benchmarks.shared $(BENCH)
+
 bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
 	$(BIN)/python -m benchmarks.sql $(BENCH)
 

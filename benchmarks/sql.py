@@ -120,6 +120,7 @@ def load_duckdb(path: Path, target: str) -> tuple[float, Any]:
     with duckdb.connect(target) as link:
         began = time.perf_counter()
         link.execute("CREATE TABLE flights AS FROM read_csv(?, nullstr = 'NA')", [str(path)])
+        link.execute("CHECKPOINT")
         return time.perf_counter() - began, checksum(link)
 
 

@@ -108,6 +108,7 @@ def open_peer(name: str, data: pa.Table, stack: ExitStack) -> Run:
 
         link = stack.enter_context(duckdb.connect())
         link.execute(create).register("source", data).execute("INSERT INTO flights FROM source")
+        link.execute("CHECKPOINT")
         return partial(run_serially, link, sql)
     if name == "postgresql":
         from benchmarks.peers.databases.postgres_server import PostgresServer

@@ -30,6 +30,7 @@ class DuckDB(Rival):
         self._base.register("rows_", table)
         self._base.execute("create table tickets as select * from rows_")
         self._base.unregister("rows_")
+        self._base.execute("checkpoint")
         self.has_index = False
 
     def close(self) -> None:
@@ -41,6 +42,7 @@ class DuckDB(Rival):
         """Give it an index on the bookings; a table of its own, since an index slows joins and updates."""
         self._base.execute("create table indexed as select * from tickets")
         self._base.execute("create index by_rloc on indexed (rloc)")
+        self._base.execute("checkpoint")
 
     def drop_index(self) -> None:
         """Free the indexed copy."""

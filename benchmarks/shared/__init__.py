@@ -1,0 +1,1 @@
+"""Unplanned statements of many kinds against DuckDB and PostgreSQL."""
