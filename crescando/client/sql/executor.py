@@ -7,10 +7,11 @@ that a session reads its own writes. Between BEGIN and its end, statements go to
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future, wait
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from functools import partial
 from html import escape
 from typing import Any, NoReturn
@@ -30,9 +31,10 @@ from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import Insert
+from crescando.client.sql.literals import lift
 from crescando.client.sql.one_state import run_in_one_state
 from crescando.client.sql.parsing import Parsed, parse
-from crescando.client.sql.plans import Context, Plan
+from crescando.client.sql.plans import Context, Operation, Plan
 from crescando.client.sql.running import Run, StatementHandle
 from crescando.client.sql.select import plan_query
 from crescando.client.sql.writes import Change, Write
@@ -87,6 +89,36 @@ class _Explain(Plan):
         lines = plan_statement(Context(run.desk.home, self._parsed, run.catalog())).explain(run, params)
         piece = Piece.of((), ("plan",), (text_column(DataType.STRING, lines, None),))
         return _PlanLines(Position(0), Position(0), piece)
+
+
+@dataclass(slots=True)
+class _Form:
+    """The cache entry of statements that differ only in their lifted literals."""
+
+    catalog: Catalog
+    plan: Plan | None = None
+    is_planned: bool = False
+    recent: deque[int] = field(default_factory=lambda: deque(maxlen=32))
+    """Hashes of the latest statements, to recognize one that repeats."""
+
+
+class _Lifted(Plan):
+    """A shared plan with the literals of one statement as its parameters."""
+
+    is_immediate = True
+
+    def __init__(self, plan: Plan, text: str, literals: tuple[Any, ...], catalog: Catalog) -> None:
+        self.catalog, self.keys, self.is_write = catalog, (), plan.is_write
+        self._plan, self._text, self._literals = plan, text, literals
+
+    def as_written(self, desk: Desk) -> Plan:
+        return plan_statement(Context(desk.home, parse(self._text), self.catalog)).guard_names()
+
+    def submit(self, desk: Desk, params: Any) -> Any:
+        if not params:
+            with suppress(StatementError):  # The error must quote the user's statement and constants.
+                return self._plan.submit(desk, self._literals)
+        return self.as_written(desk).submit(desk, params)
 
 
 class Executor:
@@ -229,8 +261,33 @@ class Executor:
         """Return the cached plan, or else the parsed statement."""
         plan: Plan | None = self._desk.statements.get(text) if isinstance(text, str) else None
         if plan is None or (plan.catalog is not catalog and plan.catalog != catalog):
-            return parse(text)
+            return self._lifted(text, catalog) or parse(text)
         plan.catalog = catalog
+        return plan
+
+    def _lifted(self, text: str, catalog: Catalog) -> Plan | None:
+        """Return the plan that a statement shares with an earlier one that had other literals."""
+        if not isinstance(text, str) or (lifted := lift(text)) is None:
+            return None
+        key = "lifted", lifted[0]
+        form: _Form | None = self._desk.statements.get(key)
+        if form is None or (form.catalog is not catalog and form.catalog != catalog):
+            # The first statement runs as written, so one whose constants never change is parsed only once.
+            self._desk.remember(key, _Form(catalog))
+            return None
+        form.catalog = catalog
+        if not form.is_planned:
+            with suppress(StatementError, RecursionError):
+                shared = plan_statement(Context(self._desk.home, parse(lifted[0]), catalog)).guard_names()
+                if isinstance(shared, Operation) and shared.is_immediate:
+                    form.plan = shared
+            form.is_planned = True
+        if form.plan is None:
+            return None
+        plan = _Lifted(form.plan, text, lifted[1], catalog)
+        if hash(text) in form.recent.copy():
+            self._desk.remember(text, plan)
+        form.recent.append(hash(text))
         return plan
 
     def _plan(self, parsed: Parsed, catalog: Catalog) -> Plan:
@@ -310,6 +367,8 @@ class UnbatchableError(StatementError):
 
 
 def _write_many(run: Run, sets: list[Params], plan: Plan) -> int:
+    if isinstance(plan, _Lifted):
+        plan = plan.as_written(run.desk)
     if not isinstance(plan, Write) or plan.returning or not plan.is_immediate:
         raise UnbatchableError(
             "only an INSERT, UPDATE or DELETE without RETURNING or subqueries can take several sets of "

@@ -1,0 +1,62 @@
+"""Replaces literals by parameters, so that statements which differ only in constants share a plan.
+
+Only whole operands of comparisons, BETWEEN, LIKE, IN and SET are replaced, and only in the SET and WHERE
+clauses of a statement without subqueries. Any other literal can decide a type, an ordinal or an output name.
+"""
+
+from __future__ import annotations
+
+import re
+
+from crescando.client.binder.normalize import KEY_LENGTH_MAX
+from crescando.client.expressions.lexer import number
+from crescando.client.sql.tokens import _NUMBER, _STRING, _typed
+from crescando.errors import StatementError
+
+_VERB = re.compile(r"\s*+(?:select|update|delete)\b", re.IGNORECASE | re.ASCII)
+_LITERAL = re.compile(rf"-?{_NUMBER}|(?:(?:date|timestamp)\s*+)?{_STRING}", re.IGNORECASE)
+_ONE = f"(?:{_LITERAL.pattern})"
+_END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning)\b))"
+_PART = re.compile(
+    rf"(?P<operands>(?:[=<>]|like\s)\s*+{_ONE}{_END}|between\s++{_ONE}\s++and\s++{_ONE}{_END}"
+    rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
+    r"|(?P<start>(?:where|set)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
+    r"|(?P<refused>(?:select|join|filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
+    rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{_STRING}|"[^"]*+"',
+    re.IGNORECASE,
+)
+
+
+def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
+    """Return the statement with ``?`` for its literals, and their values; None if it must run as written."""
+    if len(text) > KEY_LENGTH_MAX or not (verb := _VERB.match(text)):
+        return None
+    values: list[object] = []
+
+    def replace(literal: re.Match[str]) -> str:
+        source = literal[0]
+        if source[0] == "'":
+            source.encode()  # Rejects lone surrogates, as the tokenizer does.
+            values.append(source[1:-1].replace("''", "'"))
+        else:
+            values.append(_typed(source) if source[-1] == "'" else number(source))
+        return " ? "
+
+    pieces: list[str] = []
+    at, is_active, is_ended = 0, False, False
+    try:
+        for part in _PART.finditer(text, verb.end()):
+            kind = part.lastgroup
+            if kind == "refused":
+                return None
+            if kind == "stop":
+                is_active, is_ended = False, True
+            elif kind == "start":
+                # In a query, SET can only be a name.
+                is_active |= not is_ended and (part[0].lower() == "where" or verb[0][-1] in "eE")
+            elif kind and is_active:
+                pieces += text[at : part.start()], _LITERAL.sub(replace, part[0])
+                at = part.end()
+    except (StatementError, UnicodeError):
+        return None
+    return ("".join(pieces) + text[at:], tuple(values)) if values else None

@@ -1,0 +1,69 @@
+"""Statements that differ only in literals share a plan and keep their meaning."""
+
+from unittest.mock import Mock
+
+import crescando
+from crescando.client.sql import executor
+from crescando.client.sql.literals import lift
+from crescando.errors import StatementError
+from tests.sql import differential, generator
+
+LITERALS = ["1", "-2", "0.1", "1e-1", "9223372036854775808", "'it''s'", "DATE '2020-01-02'"]
+LITERALS += ["TIMESTAMP '2020-01-02 00:00:00'", "'2020-01-02'"]
+FORMS = [
+    "SELECT id FROM t WHERE {0} >= {1}",
+    "SELECT id FROM t WHERE {0} IN ({1}, {1})",
+    "UPDATE t SET {0} = {1} WHERE id = 1 RETURNING {0}",
+]
+
+
+def outcomes(columns):
+    found = []
+    with crescando.open(storages=1) as store:
+        store.sql("CREATE TABLE t (id INT, a INT, f REAL, m DECIMAL(9, 2), s TEXT, d DATE, z TIMESTAMP)")
+        store.sql("INSERT INTO t VALUES (1, 1, 0.1, 0.1, 'x', DATE '2020-01-02', '2020-01-02 00:00:00')")
+        for sql in (form.format(c, x) for form in FORMS for c in columns for x in LITERALS):
+            try:
+                result = store.sql(sql)
+                found.append((sql, repr(getattr(result, "returned", result).rows())))
+            except StatementError as error:
+                found.append((sql, repr(error)))
+    return found
+
+
+def test_lifting_changes_no_result_or_error(monkeypatch):
+    lifted = outcomes("afmsdz")
+    monkeypatch.setattr(executor, "lift", lambda text: None)
+
+    assert lifted == outcomes("afmsdz")
+
+
+def test_new_constants_are_not_parsed(monkeypatch):
+    monkeypatch.setattr(executor, "parse", parse := Mock(wraps=executor.parse))
+    with crescando.open(storages=1) as store:
+        store.sql("CREATE TABLE t (a INT)")
+        store.sql("INSERT INTO t VALUES (7)")
+        parse.reset_mock()
+
+        assert [n for n in range(20) if len(store.sql(f"SELECT a FROM t WHERE a = {n}"))] == [7]
+        assert parse.call_count == 2
+
+
+def test_output_names_and_ordinals_stay():
+    sql = "SELECT t.where, a AS set, a = 1, b FROM t WHERE s = 'a = 2' ORDER BY 1"
+
+    assert lift(sql) == (sql.replace("'a = 2'", " ? "), ("a = 2",))
+
+
+def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
+    lookup, shared = executor.Executor._lifted, []
+
+    def at_first_sight(self, text, catalog):
+        shared.append(lookup(self, text, catalog) or lookup(self, text, catalog))
+        return shared[-1]
+
+    monkeypatch.setattr(executor.Executor, "_lifted", at_first_sight)
+    seeds = [n for n in range(1500) if lift(generator.statement(n).sql)][:100]
+    with differential.own_paths() as paths:
+        assert not differential.compare(paths, [], seeds).differences
+    assert sum(map(bool, shared)) > 20
