@@ -17,9 +17,9 @@ from numpy.typing import NDArray
 
 from crescando.engine.columns.dictionary import Pool, unify_equality, unify_order
 from crescando.engine.columns.dtypes import PHYSICAL
-from crescando.engine.columns.sort_keys import Mask, equal_to, less_than
+from crescando.engine.columns.sort_keys import I64, Mask, equal_to, less_than
 from crescando.engine.expressions import datetimes as moments
-from crescando.engine.expressions import decimals, predicates
+from crescando.engine.expressions import decimals, predicates, string_cost
 from crescando.engine.expressions import string_functions as strings
 from crescando.engine.expressions import strings as texts
 from crescando.engine.expressions.arithmetic import (
@@ -66,7 +66,36 @@ def evaluate(term: Term, frame: Frame) -> Value:
         planned = frame.evaluator.plan(term)
         if planned is not None:
             return _fused(planned[0], planned[1], frame)
+    first = term.args[0] if term.args else None
+    if (
+        isinstance(first, Apply)
+        and first.type.is_textual
+        and not term.type.is_textual
+        and string_cost.calls(term.args, string_cost.GROWING)
+    ):
+        pieces = string_cost.partition(term.args, frame, evaluate)
+        if pieces is not None:
+            return _in_pieces(term, frame, pieces)
     return _STRICT[term.op](term, [evaluate(argument, frame) for argument in term.args])
+
+
+def _in_pieces(term: Apply, frame: Frame, pieces: list[I64]) -> Value:
+    """Evaluate a strict non-string term, holding the intermediate strings of one piece at a time."""
+    parts = []
+    for piece in pieces:
+        rows = piece if frame.rows is None else frame.rows[piece]
+        operations = frame.operations if isinstance(frame.operations, int) else frame.operations[piece]
+        some = Frame(frame.source, frame.constants, rows, operations, frame.evaluator)
+        parts.append(_STRICT[term.op](term, [evaluate(each, some) for each in term.args]).spread(len(piece)))
+    data = np.empty(frame.n_rows, parts[0].data.dtype)
+    valid, error = np.ones(frame.n_rows, np.bool_), np.zeros(frame.n_rows, np.uint8)
+    for piece, part in zip(pieces, parts, strict=True):
+        data[piece] = part.data
+        if part.valid is not None:
+            valid[piece] = part.valid
+        if part.error is not None:
+            error[piece] = part.error
+    return Value(term.type, data, None if valid.all() else valid, error if error.any() else None)
 
 
 def _fused(text: str, operands: tuple[Term, ...], frame: Frame) -> Value:

@@ -36,6 +36,9 @@ _TIMESTAMP = re.compile(
     r"(Z|[+-][0-9]{2}(?::[0-9]{2})?)?)?",
     re.ASCII,
 )
+_INFIX = re.compile(r"%[^%_]+%")
+_INFIX_BYTES_MAX = 256
+"""Bounds the memory and the passes of a search in the bytes of all strings at once."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -166,6 +169,8 @@ def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDAr
         ends = literal_ends(pattern)
         if ends is not None:
             return _has_ends(pool, codes, *ends)
+        if _INFIX.fullmatch(pattern) and pool.longest <= _INFIX_BYTES_MAX:
+            return _contain(pool, codes, pattern[1:-1].encode())
         matches = like_matcher(pattern)
         texts, index = used_texts(pool, codes)
         return np.fromiter(map(matches, texts), np.bool_, len(texts))[index]
@@ -187,6 +192,21 @@ def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDAr
             matches = like_matcher(pieces[current])
         result[place] = matches(text)
     return result[index]
+
+
+def _contain(pool: Pool, codes: Array, literal: bytes) -> Mask:
+    """Return where strings contain a literal. In UTF-8, a match cannot begin inside a code point."""
+    used, index = distinct_codes(codes, len(pool))
+    strings = pool.take(used)
+    heap, offsets = strings.heap, strings.offsets.astype(np.int64)
+    starts = (heap[: max(int(offsets[-1]) - len(literal) + 1, 0)] == literal[0]).nonzero()[0]
+    for shift, byte in enumerate(literal[1 : pool.longest], 1):
+        starts = starts[heap[starts + shift] == byte]
+    owners = offsets.searchsorted(starts, "right") - 1
+    found = np.zeros(len(used), np.bool_)
+    found[owners[starts + len(literal) <= offsets[owners + 1]]] = True
+    spread: Mask = found[index]
+    return spread
 
 
 def literal_ends(pattern: str) -> tuple[str, str | None] | None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from random import Random
+
 import numpy as np
 import pytest
 from hypothesis import given
@@ -127,3 +129,16 @@ def test_matches_lie_within_the_bounds_of_their_pattern(texts: list[str], patter
         assert settled[code] == (not (set(pattern[:-1]) & {"%", "_"}) and pattern[-1:] != "_")
         if settled[code]:
             assert inside.tolist() == expected
+
+
+def test_infix_search_equals_the_matcher():
+    random = Random(3)
+    strings = ["".join(random.choices("abä€", k=random.randrange(6))) for _ in range(200)]
+    pool = Pool()
+    codes = pool.intern(strings)
+    for n_rows in (0, 3, 200):
+        for _ in range(40):
+            pattern = "%" + "".join(random.choices("abä€", k=random.randint(1, 7) // 2 + 1)) + "%"
+            patterns = Pool([pattern])
+            found = like(pool, codes[:n_rows], patterns, patterns.intern([pattern]))
+            assert found.tolist() == list(map(like_matcher(pattern), strings[:n_rows]))

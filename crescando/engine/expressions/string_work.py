@@ -1,0 +1,19 @@
+"""Divide expensive string work so that a read can be cancelled between the pieces."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from crescando.engine.columns.sort_keys import I64
+from crescando.engine.expressions.evaluate import evaluate
+from crescando.engine.expressions.frame import Frame
+from crescando.engine.expressions.string_cost import partition
+from crescando.engine.statement.shape import Term
+
+
+def pieces(terms: Sequence[Term], frame: Frame) -> list[I64] | None:
+    """Partition a frame's rows, or return None if the terms are cheap to evaluate on all of them.
+
+    Each piece costs at most `string_cost.PIECE_COST` or is one distinct combination of arguments.
+    """
+    return partition(terms, frame, evaluate)
