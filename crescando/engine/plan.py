@@ -13,10 +13,11 @@ from dataclasses import dataclass, field
 
 import msgspec
 
+from crescando.engine.disjuncts import ATOMS_MAX, Disjuncts, disjuncts_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
-from crescando.schema import TableSchema
+from crescando.schema import DataType, TableSchema
 
 PATHS_MAX = 16
 """Paths of columns, and of computed terms, that are thought of: a predicate may have thousands of conjuncts,
@@ -150,6 +151,12 @@ class Plan:
     is_simple : bool
         Whether the cost per row is small and fixed: plain comparisons, and only columns, parameters,
         their sums and differences, or counts elsewhere.
+    disjuncts : Disjuncts
+        The normal form of the conjuncts that have one, if some of these are in the residual.
+    undecided : tuple of Term
+        The conjuncts that `disjuncts` do not cover.
+    only_counts : bool
+        Whether the statement is an ungrouped ``count(*)``.
     """
 
     shape: Shape
@@ -169,6 +176,9 @@ class Plan:
     gives_rows: bool
     fixes_key: bool
     is_simple: bool
+    disjuncts: Disjuncts
+    undecided: tuple[Term, ...]
+    only_counts: bool
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> Plan:
@@ -188,6 +198,7 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
     output = msgspec.structs.replace(shape, where=None)
     residual = _without(conjuncts, frozenset().union(*(places for _, places in plain)))
     equal = {access.column for access, _ in plain if access.is_point}
+    disjuncts, undecided = _normal_form(conjuncts, residual)
     return Plan(
         shape=shape,
         conjuncts=conjuncts,
@@ -206,7 +217,20 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
         gives_rows=shape.kind in (Kind.INSERT, Kind.UPSERT),
         fixes_key=bool(schema.primary_key) and all(schema.column(n).id in equal for n in schema.primary_key),
         is_simple=not residual and _has_simple_output(output),
+        disjuncts=disjuncts,
+        undecided=undecided,
+        only_counts=shape.is_grouped and not shape.group_by and all(x.term is None for x in shape.aggregates),
     )
+
+
+def _normal_form(
+    conjuncts: tuple[Term, ...], residual: tuple[Term, ...]
+) -> tuple[Disjuncts, tuple[Term, ...]]:
+    if len(conjuncts) > ATOMS_MAX or not any(map(disjuncts_of, residual)):
+        return (), conjuncts
+    places = frozenset(place for place, term in enumerate(conjuncts) if disjuncts_of(term))
+    covered = Apply("and", tuple(conjuncts[place] for place in sorted(places)), DataType.BOOL)
+    return disjuncts_of(covered), _without(conjuncts, places)
 
 
 def _has_simple_output(shape: Shape) -> bool:

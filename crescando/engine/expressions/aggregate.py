@@ -177,12 +177,15 @@ class Accumulator:
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
-    def add_totals(self, counts: I64, sums: I64 | None) -> None:
-        """Add the number of values in each group, and their integer sum."""
+    def add_totals(self, counts: I64, sums: I64 | None, high: I64 | None = None) -> None:
+        """Add the number of values in each group, and their integer sum ``sums + high * 2**32``."""
         self._emit(counts, _COUNT, 0)
         if sums is not None:
             self._emit(sums & _MASK, 0, 0)
             self._emit(sums >> _LIMB, 1, 0)
+        if high is not None:
+            self._emit(high & _MASK, 1, 0)
+            self._emit(high >> _LIMB, 2, 0)
 
     def add_float_totals(self, sums: I64, first: int = 0) -> None:
         """Add the result of `float_totals`, whose group 0 has the number `first` here."""

@@ -15,13 +15,15 @@ import numpy as np
 
 from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.frame import Selection
+from crescando.engine.expressions.frame import Frame, Selection
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.string_work import pieces
 from crescando.engine.parallel import Workers
 from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import Group, cover
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.read.collapse import Collapse
 from crescando.engine.scan.read.collector import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
@@ -31,6 +33,7 @@ from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.replay import Replay, updated_columns
 from crescando.engine.scan.write.write_set import Images
 from crescando.engine.scan.write.writer import Tally, Writer
+from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
 from crescando.types import KeyRange
 
@@ -40,6 +43,9 @@ about a quarter of a millisecond of processor time (measured)."""
 
 _WHOLE_READS_MAX = 8
 """More reads of all rows than this get small blocks, since reads are cancelled only between blocks."""
+
+_LONG_STRING = 1_024
+"""Blocks are split by their string work only if a tested column has a string of this many bytes."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 
@@ -83,7 +89,8 @@ class Cycle:
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = cover(groups, n_operations, arcs)
         families = Families(groups, n_operations, table.key_ids, evaluator)
-        self._search = Search(groups, self._matcher, self._coverage, families, self._slots)
+        collapses = [x for group in groups if (x := Collapse.of(group, table, sample, evaluator))]
+        self._search = Search(groups, self._matcher, self._coverage, families, self._slots, collapses)
         # The first part of the pass collects what the others find.
         self._first = Part(self._search, self._found)
         self._origins, self._readers = self._first.origins, self._first.readers
@@ -103,6 +110,8 @@ class Cycle:
         n_whole = sum(len(self._groups[index].members) for index in matcher.whole)
         block_rows = block_rows or matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
         divided = table.parts(n_parts, block_rows)
+        if slow := [group for group in self._groups if self._has_long_strings(group)]:
+            divided = [[x for block in blocks for x in self._cancellable(block, slow)] for blocks in divided]
         if n_parts == 1:
             self._first.scan(divided[0], cancelled)
         else:
@@ -115,6 +124,25 @@ class Cycle:
                 self._first.join(part)
         for slots, images in zip(self._first.slots, self._first.slot_images, strict=True):
             self._slot_images[slots] = images
+
+    def _has_long_strings(self, group: Group) -> bool:
+        """Whether the predicate of some reads applies a function to long strings."""
+        plan, pools = group.plan, self._table.pools
+        if not (plan.is_read and plan.residual) or plan.fixes_key:
+            return False
+        return any(pools[each].longest >= _LONG_STRING for each in plan.tested if each in pools)
+
+    def _cancellable(self, block: Block, groups: Sequence[Group]) -> list[Block]:
+        """Split a block by its string work, since reads are cancelled only between blocks."""
+        n_pieces = 1
+        for group in groups:
+            frame = Frame(block, group.constants, None, 0, self._evaluator)
+            n_pieces = max(n_pieces, len(pieces(group.plan.residual, frame) or ()))
+        step = -(-block.n_rows // n_pieces)
+        return [
+            Block(block.segment, start, min(start + step, block.stop), block.types, block.pools)
+            for start in range(block.start, block.stop, step)
+        ]
 
     def finish(self, answers: Answers, workers: Workers, recorder: Recorder | None = None) -> None:
         """Replay the images, put them back, and hand out all answers."""

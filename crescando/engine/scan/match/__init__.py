@@ -1,5 +1,5 @@
 """Predicate indexes: which rows match which operations.
 
 Entry point: `matcher`.
-Reading order: group, index, join, matcher, sampling.
+Reading order: group, index, join, matcher, sampling, domains, query_sets.
 """

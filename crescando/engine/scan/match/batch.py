@@ -2,6 +2,7 @@
 
 Primary keys are located without a scan, and plain comparisons of all shapes share one table. A shape has
 its own `Matcher` only if it needs another kind of index, or has enough operations to pay for one.
+Predicates that no index serves well become query sets.
 """
 
 from __future__ import annotations
@@ -12,8 +13,9 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.frame import Source
+from crescando.engine.expressions.frame import Selection, Source
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.scan.match import query_sets
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, Comparisons
 from crescando.engine.scan.match.group import Group, number_places
 from crescando.engine.scan.match.keys import Located, locate_group
@@ -46,6 +48,9 @@ class BatchMatcher:
         The groups that aggregate or limit all rows, and so can consume blocks instead of pairs.
     is_write : ndarray of bool, shape (n_operations,), or None
         The updates and deletes, if there are any.
+    sets : QuerySets
+    is_counted : ndarray of bool, shape (n_operations,), or None
+        The counts that `sets` can answer without pairs, if there are any.
     """
 
     def __init__(
@@ -61,6 +66,8 @@ class BatchMatcher:
         self._matchers: dict[int, Matcher] = {}
         self._tabled: list[Group] = []
         self.whole: list[int] = []
+        self.sets = query_sets.QuerySets(table, evaluator)
+        self._in_sets: set[int] = set()
         is_read_only = all(group.plan.is_read for group in groups)
         for index, group in enumerate(groups):
             if not group.plan.gives_rows:
@@ -72,7 +79,13 @@ class BatchMatcher:
         if any(group.plan.residual for group in self._tabled):
             self._has_residual = self.mask(i for i, group in enumerate(groups) if group.plan.residual)
         self._comparisons = Comparisons(table, self._tabled, n_operations, sample) if self._tabled else None
-        self._sharing = Sharing({i: m for i, m in self._matchers.items() if i not in self._located}, table)
+        # A shape in the query sets keeps its matcher for row images.
+        self._scanning = {i: m for i, m in self._matchers.items() if i not in self._in_sets}
+        self._sharing = Sharing({i: m for i, m in self._scanning.items() if i not in self._located}, table)
+        decided = [groups[index] for index in self._in_sets if not groups[index].plan.undecided]
+        self._is_decided = self.mask_of(decided) if len(decided) < len(self._in_sets) else None
+        counted = [group for group in decided if group.plan.only_counts]
+        self.is_counted = self.mask_of(counted) if counted else None
 
     def _route(self, index: int, group: Group, is_read_only: bool) -> None:
         plan = group.plan
@@ -81,6 +94,12 @@ class BatchMatcher:
             self._located[index] = located
             if is_read_only:
                 return  # There will be no row images to match.
+        if query_sets.qualifies(plan, self._table):
+            matcher = Matcher(plan, group.constants, group.every, self._table, self._evaluator, self._sample)
+            if self.sets.add(plan, matcher, group.order):
+                self._matchers[index] = matcher
+                self._in_sets.add(index)
+                return
         fits_table = bool(plan.comparisons) and not self._is_large(group)
         if not fits_table or plan.computed or len(plan.accesses) > len(plan.comparisons):
             matcher = Matcher(plan, group.constants, group.every, self._table, self._evaluator, self._sample)
@@ -105,14 +124,24 @@ class BatchMatcher:
         chosen[list(indices)] = True
         return chosen[self._group_of]
 
+    def mask_of(self, groups: Iterable[Group]) -> Mask:
+        """Return exactly the operations of some groups."""
+        chosen = np.zeros(self._n_operations, np.bool_)
+        for group in groups:
+            chosen[group.order] = True
+        return chosen
+
     @property
     def n_looks(self) -> float:
         """The estimated cost per stored row, in index probes."""
-        return self._sharing.n_looks + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
+        n_looks = self._sharing.n_looks + self.sets.n_looks
+        return n_looks + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
 
     def block_rows(self, *, with_whole: bool) -> int:
         """Return the block size; `with_whole` if the `whole` groups may have to form pairs."""
-        sizes = [m.block_rows for i, m in self._matchers.items() if with_whole or i not in self.whole]
+        sizes = [m.block_rows for i, m in self._scanning.items() if with_whole or i not in self.whole]
+        if self._in_sets:
+            sizes.append(query_sets.BLOCK_ROWS)
         if not all(group.plan.comparisons[0].is_point for group in self._tabled):
             sizes.append(WIDE_BLOCK_ROWS)
         return min(sizes, default=POINT_BLOCK_ROWS)
@@ -131,10 +160,24 @@ class BatchMatcher:
         scanned = self._scanned
         if wanted is not None:
             scanned = wanted if scanned is None else scanned & wanted
-        yield from self._compare(block, scanned, live)
-        if not self._matchers:
+        if self._comparisons and live is not None and 4 * np.count_nonzero(live) < len(live):
+            rows = live.nonzero()[0]
+            for found in self._compare(Selection(block, rows), scanned, None) if len(rows) else ():
+                yield Matched(rows[found.rows], found.operations, found.errors)
+        else:
+            yield from self._compare(block, scanned, live)
+        for found in self.sets.match(block, wanted, live) if self._in_sets else ():
+            if self._is_decided is not None:
+                is_decided = self._is_decided[found.operations]
+                for index, some in self.by_group(found.pick(~is_decided)):
+                    terms = self._groups[index].plan.undecided
+                    yield from self._filter(index, block, some.rows, some.operations, terms)
+                found = found.pick(is_decided)
+            if len(found.rows):
+                yield found
+        if not self._scanning:
             return
-        skipped = {} if wanted is None else {i: ~wanted[self._groups[i].order] for i in self._matchers}
+        skipped = {} if wanted is None else {i: ~wanted[self._groups[i].order] for i in self._scanning}
         skipped = {index: mask for index, mask in skipped.items() if mask.any()}
         for index, found in self._sharing.match(block, live, skipped.get):
             yield self._placed(index, found)

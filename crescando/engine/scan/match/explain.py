@@ -14,6 +14,7 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.plan import Access, Computed, Plan, n_nodes
+from crescando.engine.scan.match import query_sets
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
 from crescando.engine.scan.match.sampling import Sample
@@ -51,6 +52,13 @@ def explain(
         text = " and ".join(f"{names[column]} = ?" for column in table.key_ids)
         chosen = AccessPath(text, "point" if len(table.key_ids) == 1 else "composite", 0.0)
         step, rest, passing, tester = f"look up the primary key: {text}", key[1], 0.0, ""
+    elif query_sets.qualifies(plan, table) and (sets := query_sets.QuerySets(table, evaluator)).add(
+        plan, matcher, np.zeros(1, np.int64)
+    ):
+        chosen = AccessPath(_conjunction(without(plan.undecided), names), "scan", sets.n_looks)
+        step, rest = f"look up query sets with {kernel_set}: {chosen.text}", plan.undecided
+        passing = share(without(rest))
+        size = query_sets.BLOCK_ROWS
     elif plan.comparisons and (only_comparisons or path in plan.comparisons):
         ordered = [paths[each] for each in sorted(plan.comparisons, key=lambda a: share(without(a.others)))]
         chosen, rest, passing = ordered[0], plan.residual, share(without(plan.residual))

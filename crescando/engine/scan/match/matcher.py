@@ -301,6 +301,14 @@ class Matcher:
         """Give every access path, and its estimated time per row in that of one look into a bitmap."""
         return [(path, self._cost(path)) for path in self._paths()]
 
+    def pairs_cost(self, terms: tuple[Term, ...]) -> float:
+        """Estimate the time per row to check the pairs that satisfy some conjuncts; see `costs`."""
+        n = self._constants.n
+        frames = [
+            Frame(self._sample, self._constants, None, x, self._evaluator) for x in range(0, n, -(-n // 4))
+        ]
+        return _PAIR_COST * n * float(np.mean([satisfied(terms, each)[0].mean() for each in frames]))
+
     def _paths(self) -> list[Path]:
         plan = self._plan
         paths: list[Path] = [*plan.accesses, *plan.composites]

@@ -18,6 +18,7 @@ import numpy as np
 
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.expressions.aggregate import Accumulator
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, Source
@@ -135,6 +136,17 @@ class Reader:
             for first in range(0, len(operations) if len(rows) else 0, step):
                 some = operations[first : first + step]
                 self.add(block, np.tile(rows, len(some)), some.repeat(len(rows)), None)
+
+    def add_counts(self, operations: I64, counts: I64) -> None:
+        """Add rows to some ungrouped ``count(*)`` reads, each of which occurs once."""
+        assert self._grouping is not None
+        assert self._grouping.counts is not None
+        self._grouping.counts[operations] += counts
+
+    def add_groups(self, operation: int, keys: list[Value], states: list[Accumulator]) -> None:
+        """Add distinct, already aggregated groups to one read."""
+        assert self._grouping is not None
+        self._grouping.add_groups(np.array([operation]), keys, states)
 
     def _drop_crowded(self) -> None:
         if self._grouping is not None:
@@ -425,6 +437,19 @@ class Readers:
         """Add a block to some reads of one group; see `Reader.add_block`."""
         reader = self._reader(int(self._families.family_of[places[0]]))
         reader.add_block(block, self._families.number_of[places], visible)
+
+    def add_counts(self, counts: I64) -> None:
+        """Add a number of rows for each place in the batch; see `Reader.add_counts`."""
+        places = counts.nonzero()[0]
+        families = self._families.family_of[places]
+        for family in dict.fromkeys(families.tolist()):
+            some = places[families == family]
+            self._reader(family).add_counts(self._families.number_of[some], counts[some])
+
+    def add_groups(self, place: int, keys: list[Value], states: list[Accumulator]) -> None:
+        """Add groups to the read at a place in the batch; see `Reader.add_groups`."""
+        reader = self._reader(int(self._families.family_of[place]))
+        reader.add_groups(int(self._families.number_of[place]), keys, states)
 
     def cancel(self, unwanted: Collection[tuple[ProcessId, int]]) -> Mask:
         """Cancel reads by sender and number; return which operations of the batch remain."""
