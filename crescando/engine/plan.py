@@ -13,11 +13,10 @@ from dataclasses import dataclass, field
 
 import msgspec
 
-from crescando.engine.disjuncts import ATOMS_MAX, Disjuncts, disjuncts_of
 from crescando.engine.statement.shape import Apply, ColumnRef, Kind, Parameter, Shape, Term
 from crescando.engine.validate import columns_of as columns_of
 from crescando.engine.validate import parameters_in, parameters_of, terms_of, validate_shape
-from crescando.schema import DataType, TableSchema
+from crescando.schema import TableSchema
 
 PATHS_MAX = 16
 """Paths of columns, and of computed terms, that are thought of: a predicate may have thousands of conjuncts,
@@ -151,12 +150,8 @@ class Plan:
     is_simple : bool
         Whether the cost per row is small and fixed: plain comparisons, and only columns, parameters,
         their sums and differences, or counts elsewhere.
-    disjuncts : Disjuncts
-        The normal form of the conjuncts that have one, if some of these are in the residual.
-    undecided : tuple of Term
-        The conjuncts that `disjuncts` do not cover.
-    only_counts : bool
-        Whether the statement is an ungrouped ``count(*)``.
+    condenses : bool
+        Whether the statement is a read that aggregates or limits its rows, and so needs no list of them.
     """
 
     shape: Shape
@@ -176,9 +171,7 @@ class Plan:
     gives_rows: bool
     fixes_key: bool
     is_simple: bool
-    disjuncts: Disjuncts
-    undecided: tuple[Term, ...]
-    only_counts: bool
+    condenses: bool
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> Plan:
@@ -198,7 +191,6 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
     output = msgspec.structs.replace(shape, where=None)
     residual = _without(conjuncts, frozenset().union(*(places for _, places in plain)))
     equal = {access.column for access, _ in plain if access.is_point}
-    disjuncts, undecided = _normal_form(conjuncts, residual)
     return Plan(
         shape=shape,
         conjuncts=conjuncts,
@@ -217,20 +209,8 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
         gives_rows=shape.kind in (Kind.INSERT, Kind.UPSERT),
         fixes_key=bool(schema.primary_key) and all(schema.column(n).id in equal for n in schema.primary_key),
         is_simple=not residual and _has_simple_output(output),
-        disjuncts=disjuncts,
-        undecided=undecided,
-        only_counts=shape.is_grouped and not shape.group_by and all(x.term is None for x in shape.aggregates),
+        condenses=shape.is_grouped or shape.limit is not None,
     )
-
-
-def _normal_form(
-    conjuncts: tuple[Term, ...], residual: tuple[Term, ...]
-) -> tuple[Disjuncts, tuple[Term, ...]]:
-    if len(conjuncts) > ATOMS_MAX or not any(map(disjuncts_of, residual)):
-        return (), conjuncts
-    places = frozenset(place for place, term in enumerate(conjuncts) if disjuncts_of(term))
-    covered = Apply("and", tuple(conjuncts[place] for place in sorted(places)), DataType.BOOL)
-    return disjuncts_of(covered), _without(conjuncts, places)
 
 
 def _has_simple_output(shape: Shape) -> bool:
@@ -317,7 +297,7 @@ def _compared(
     by_term: dict[Term, dict[int, tuple[str, Parameter]]] = {}
     lists: list[tuple[int, Term, Parameter]] = []
     for place, conjunct in enumerate(conjuncts):
-        found = _comparison(conjunct)
+        found = comparison_of(conjunct)
         if found is None:
             continue
         term, op, parameter = found
@@ -358,7 +338,7 @@ def _without(conjuncts: tuple[Term, ...], places: frozenset[int]) -> tuple[Term,
     return tuple(term for place, term in enumerate(conjuncts) if place not in places)
 
 
-def _comparison(term: Term) -> tuple[Term, str, Parameter] | None:
+def comparison_of(term: Term) -> tuple[Term, str, Parameter] | None:
     """Read ``term op constant``, either way round, as (term, op, constant)."""
     if not isinstance(term, Apply) or len(term.args) != 2:
         return None

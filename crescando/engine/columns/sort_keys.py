@@ -21,6 +21,7 @@ from crescando.engine.columns.scaled import (
     grow_to,
     to_floats,
 )
+from crescando.engine.kernels.comparing import float_keys as float_keys
 
 I64 = NDArray[np.int64]
 Mask = NDArray[np.bool_]
@@ -34,16 +35,10 @@ def expand(starts: I64, counts: I64) -> I64:
     return shifts + np.arange(len(shifts))
 
 
-def float_keys(values: NDArray[Any]) -> I64:
-    """Map floats to integers in the same order: IEEE bits with negatives mirrored."""
-    wide = values.astype(np.float64) + 0.0  # Adding zero turns -0.0 into 0.0.
-    bits = wide.view(np.int64)
-    keys = bits ^ ((bits >> np.int64(63)) & np.int64(KEY_MAX))
-    nan = np.isnan(wide)
-    if nan.any():
-        keys[nan] = KEY_MAX - 1
-    result: I64 = keys
-    return result
+def key_floats(keys: I64) -> NDArray[np.float64]:
+    """Invert `float_keys`."""
+    floats = (keys ^ ((keys >> 63) & KEY_MAX)).view(np.float64)
+    return np.where(np.isnan(floats), np.nan, floats)
 
 
 def order_keys(values: NDArray[Any]) -> I64:

@@ -38,8 +38,8 @@ Limbs = NDArray[np.uint8]
 _LIMB = 32
 _MASK = (1 << _LIMB) - 1
 
-_SCALE = 1_074 + 53
-"""Float sums are whole multiples of 2**-_SCALE: below every subnormal's last bit."""
+FLOAT_SCALE = 1_074 + 53
+"""Float sums are whole multiples of 2**-FLOAT_SCALE: below every subnormal's last bit."""
 
 _COUNT, _NAN, _PLUS, _MINUS = 252, 253, 254, 255
 """Limbs that are none: entries that count values, NaN, +inf and -inf."""
@@ -177,15 +177,16 @@ class Accumulator:
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
-    def add_totals(self, counts: I64, sums: I64 | None, high: I64 | None = None) -> None:
-        """Add the number of values in each group, and their integer sum ``sums + high * 2**32``."""
+    def add_totals(self, counts: I64, sums: I64 | None) -> None:
+        """Add the number of values in each group, and their integer sum."""
         self._emit(counts, _COUNT, 0)
         if sums is not None:
-            self._emit(sums & _MASK, 0, 0)
-            self._emit(sums >> _LIMB, 1, 0)
-        if high is not None:
-            self._emit(high & _MASK, 1, 0)
-            self._emit(high >> _LIMB, 2, 0)
+            self.add_digits(sums, 0)
+
+    def add_digits(self, sums: I64, limb: int) -> None:
+        """Add ``sums * 2**(32 * limb)`` units to the groups."""
+        self._emit(sums & _MASK, limb, 0)
+        self._emit(sums >> _LIMB, limb + 1, 0)
 
     def add_float_totals(self, sums: I64, first: int = 0) -> None:
         """Add the result of `float_totals`, whose group 0 has the number `first` here."""
@@ -472,6 +473,6 @@ def _float_totals(states: States, n_groups: int) -> NDArray[np.float64]:
 
 def _rounded(total: int) -> float:
     try:
-        return total / (1 << _SCALE)
+        return total / (1 << FLOAT_SCALE)
     except OverflowError:
         return float("inf") if total > 0 else float("-inf")

@@ -94,6 +94,18 @@ class Grouping:
                 self._n_groups += len(keys[0].data)
                 self._compact_if_many()
 
+    def add_aggregated(
+        self, owners: I64 | None, keys: list[Value], accumulators: Sequence[Accumulator]
+    ) -> None:
+        """Add distinct groups, given the read of each; without keys, `owners` is None and a group is a read."""
+        for accumulator, other in zip(self._accumulators, accumulators, strict=True):
+            accumulator.join(other, 0 if owners is None else self._n_groups)
+        if owners is not None:
+            self._operations.append(owners)
+            self._keys.append(keys)
+            self._n_groups += len(owners)
+            self._compact_if_many()
+
     def join(self, others: Grouping) -> None:
         """Add the groups of the same reads that were counted elsewhere."""
         if self.counts is not None and others.counts is not None:

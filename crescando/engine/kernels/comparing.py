@@ -1,8 +1,8 @@
 """Table-driven comparison of stored columns with the constants of many operations.
 
-Operation p has the comparisons ``table[starts[p]:starts[p + 1]]``, most selective first. Each is a row
-``(column, low, high)``: an index into the list of columns, and a closed interval that is not empty.
-A comparison whose column is None is skipped, and NULL satisfies no comparison.
+Operation p has the *program* ``table[starts[p]:starts[p + 1]]``. Each instruction is a row
+``(column, low, high, kind)``: an index into the list of columns, a closed interval of keys, and one of
+the kinds below. Each test narrows the rows that the previous ones left. A test whose column is None is skipped.
 """
 
 from __future__ import annotations
@@ -13,12 +13,23 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.plain import I64, Mask, take_bits, widen_bytes
+from crescando.engine.kernels.plain import I64, U64, Mask, take_bits, widen_bytes
+
+COMPARE, INSIDE, OUTSIDE, HAS_BIT, IS_NULL, NOT_NULL, OR_BEGIN, OR_NEXT, OR_END = range(9)
+"""`COMPARE` keeps the rows within the interval that are not NULL, and may not occur inside an OR. `INSIDE`,
+`OUTSIDE` and `HAS_BIT` (bit `low` of a four-byte number) are arbitrary on NULL. `OR_BEGIN`, `OR_NEXT` and
+`OR_END` delimit the branches of a union."""
+
+DEPTH_MAX = 8
+"""The deepest nesting of unions."""
+
+NAN_KEY = (1 << 63) - 2
 
 Encoded = tuple[NDArray[Any], int, int, NDArray[np.uint8] | None, int]
 """``(numbers, base, scale, valid, first)``. The key of row r is ``base + scale * numbers[first + r]``, which
 must not overflow, and bit ``first + r`` of `valid` is clear if it is NULL. The numbers are contiguous: uint8,
-signed integers (int64 only with base 0 and scale 1), or three-byte integers of shape (n, 3)."""
+signed integers (int64 only with base 0 and scale 1), or three-byte integers of shape (n, 3). A negative scale
+stands for the floats ``number / -scale``, and scale 0 for numbers that are float64; these have `float_keys`."""
 
 Columns = Sequence[Encoded | None]
 
@@ -34,7 +45,8 @@ def sweep(
 ) -> Iterator[tuple[I64, I64]]:
     """Yield the matching rows and operations, in chunks of roughly `n_pairs` pairs or fewer.
 
-    The first comparison of each operation must have a column. The order of the pairs is unspecified.
+    All instructions must be `COMPARE`, and the first of each must have a column.
+    The order of the pairs is unspecified.
     """
     find = _cross if n_rows <= _CROSS_ROWS_MAX else _one_by_one
     held: list[tuple[I64, I64]] = []
@@ -47,6 +59,49 @@ def sweep(
             held, n_held = [], 0
     if n_held:
         yield _joined(held)
+
+
+def select(
+    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, among: U64 | None
+) -> tuple[U64, I64]:
+    """Return a bitmap of the matching rows for each operation, and their numbers.
+
+    `among` restricts the rows, with one bitmap for all operations or one for each.
+    """
+    bitmaps = np.zeros((len(operations), -(-n_rows // 64)), np.uint64)
+    loaded: dict[int, NDArray[Any]] = {}
+    known: dict[int, Mask] = {}
+    for place, operation in enumerate(operations.tolist()):
+        mask, unions = np.ones(n_rows, np.bool_), []
+        for index, low, high, kind in table[starts[operation] : starts[operation + 1]].tolist():
+            if kind == OR_BEGIN:
+                unions.append((mask, np.zeros(n_rows, np.bool_)))
+            elif kind == OR_NEXT:
+                np.logical_or(unions[-1][1], mask, out=unions[-1][1])
+                mask = unions[-1][0]
+            elif kind == OR_END:
+                mask = mask | unions.pop()[1]
+            elif (column := columns[index]) is not None:
+                numbers, _, _, valid, first = column
+                if kind <= HAS_BIT:
+                    if index not in loaded:
+                        loaded[index] = _loaded(column, numbers[first : first + n_rows])
+                    if kind == HAS_BIT:
+                        mask = mask & (loaded[index].view(np.uint32) & (1 << low) != 0)
+                    else:
+                        hit = _between(column, loaded[index], low, high)
+                        mask = mask & (~hit if kind == OUTSIDE else hit)
+                if kind in (COMPARE, IS_NULL, NOT_NULL) and valid is not None:
+                    if index not in known:
+                        some = np.unpackbits(valid[first >> 3 : first + n_rows + 7 >> 3], bitorder="little")
+                        known[index] = some[first & 7 :][:n_rows].view(np.bool_)
+                    mask = mask & (~known[index] if kind == IS_NULL else known[index])
+                elif kind == IS_NULL:
+                    mask = np.zeros(n_rows, np.bool_)
+        bitmaps[place].view(np.uint8)[: -(-n_rows // 8)] = np.packbits(mask, bitorder="little")
+    if among is not None:
+        bitmaps &= among
+    return bitmaps, np.bitwise_count(bitmaps).sum(axis=1, dtype=np.int64)
 
 
 def _joined(chunks: list[tuple[I64, I64]]) -> tuple[I64, I64]:
@@ -83,7 +138,7 @@ def _cross(
         for index in np.bincount(leading[:, 0]).nonzero()[0].tolist():
             column, led = columns[index], leading[:, 0] == index
             assert column is not None
-            hits[led] = _within(column, np.arange(n_rows), leading[led, 1:2], leading[led, 2:])
+            hits[led] = _within(column, np.arange(n_rows), leading[led, 1:2], leading[led, 2:3])
         owners, rows = hits.nonzero()
         if len(rows):
             yield verify(columns, starts, table, rows, some[owners])
@@ -97,18 +152,17 @@ def _one_by_one(
     for operation in operations.tolist():
         mask: Any = None
         rows, nullable = None, []
-        for index, low, high in table[starts[operation] : starts[operation + 1]].tolist():
+        for index, low, high, _ in table[starts[operation] : starts[operation + 1]].tolist():
             column = columns[index]
             if column is None:
                 continue
-            numbers, base, scale, valid, first = column
+            numbers, _, _, valid, first = column
             if rows is None and mask is not None and np.count_nonzero(mask) * _DENSE < n_rows:
                 rows = mask.nonzero()[0]
             if rows is None and index not in loaded:
-                loaded[index] = _integers(numbers[first : first + n_rows])
-            numbers = loaded[index] if rows is None else _integers(numbers[first:][rows])
-            low, high = -((base - low) // scale), (high - base) // scale
-            hit = numbers == low if low == high else (numbers >= low) & (numbers <= high)
+                loaded[index] = _loaded(column, numbers[first : first + n_rows])
+            numbers = loaded[index] if rows is None else _loaded(column, numbers[first:][rows])
+            hit = _between(column, numbers, low, high)
             if rows is None:
                 mask = hit if mask is None else mask & hit
             else:
@@ -126,14 +180,36 @@ def _one_by_one(
 def _within(column: Encoded, rows: I64, low: I64, high: I64) -> Mask:
     numbers, base, scale, valid, first = column
     rows = rows + first
-    keys = _integers(numbers[rows]).astype(np.int64) * scale + base
+    keys = _loaded(column, numbers[rows]).astype(np.int64, copy=False)
+    keys = keys * scale + base if scale > 0 else keys
     inside: Mask = (keys >= low) & (keys <= high)
     return inside if valid is None else inside & take_bits(valid, rows)
 
 
-def _integers(numbers: NDArray[Any]) -> NDArray[Any]:
-    if numbers.ndim == 1:
-        return numbers
-    wide = np.empty(len(numbers), np.int32)
-    widen_bytes(numbers, 0, 1, wide)
-    return wide
+def _between(column: Encoded, loaded: NDArray[Any], low: int, high: int) -> Mask:
+    _, base, scale, _, _ = column
+    if scale > 0:
+        low, high = -((base - low) // scale), (high - base) // scale
+    hit: Mask = loaded == low if low == high else (loaded >= low) & (loaded <= high)
+    return hit
+
+
+def _loaded(column: Encoded, numbers: NDArray[Any]) -> NDArray[Any]:
+    """Return some numbers of a column as plain integers or, for floats, as keys."""
+    scale = column[2]
+    if numbers.ndim == 2:
+        wide = np.empty(len(numbers), np.int32)
+        widen_bytes(numbers, 0, 1, wide)
+        numbers = wide
+    return numbers if scale > 0 else float_keys(numbers / -scale if scale else numbers)
+
+
+def float_keys(values: NDArray[Any]) -> I64:
+    """Map floats to integers in the same order: IEEE bits with negatives mirrored, and NaN last."""
+    wide = np.add(values, 0.0, dtype=np.float64)  # Adding zero turns -0.0 into 0.0.
+    bits = wide.view(np.int64)
+    keys: I64 = bits ^ ((bits >> np.int64(63)) & np.int64(NAN_KEY + 1))
+    nan = np.isnan(wide)
+    if nan.any():
+        keys[nan] = NAN_KEY
+    return keys

@@ -14,9 +14,21 @@ from llvmlite import ir
 from numba import njit, types
 from numba.extending import intrinsic
 
-from crescando.engine.kernels.comparing import Columns
+from crescando.engine.kernels.comparing import (
+    COMPARE,
+    DEPTH_MAX,
+    HAS_BIT,
+    IS_NULL,
+    NAN_KEY,
+    NOT_NULL,
+    OR_BEGIN,
+    OR_END,
+    OR_NEXT,
+    OUTSIDE,
+    Columns,
+)
 from crescando.engine.kernels.lanes import count_bits
-from crescando.engine.kernels.plain import I64
+from crescando.engine.kernels.plain import I64, U64
 
 _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""
@@ -24,8 +36,12 @@ _CHUNK = 64 * 64
 _ADDRESS, _WIDTH, _LEAST, _BASE, _SCALE, _VALID, _FIRST = range(7)
 """The fields of a column descriptor. `_LEAST` is the smallest representable number."""
 
+_NONE, _SOME, _EVERY = range(3)
+"""Which of the representable numbers pass a test."""
+
 _OPTIONS: dict[str, Any] = {"cache": True, "nogil": True, "error_model": "numpy"}
 _ONE, _ALL = np.uint64(1), ~np.uint64(0)
+_NO_BITMAPS: U64 = np.zeros((0, 0), np.uint64)
 _INDEX, _WORD = ir.IntType(32), ir.IntType(64)
 
 
@@ -49,8 +65,35 @@ def _loader(width: int) -> Any:
     return intrinsic(load)
 
 
-def _tester(width: int) -> Any:
-    """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, giving one bit each."""
+@intrinsic
+def _store(context: Any, address: Any, word: Any) -> Any:
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        builder.store(arguments[1], builder.inttoptr(arguments[0], _WORD.as_pointer()))
+
+    return types.void(types.int64, types.uint64), generate
+
+
+def _float_keys(builder: Any, floats: Any, kind: Any) -> Any:
+    """Emit `float_keys` of a float or a vector of them; `kind` is the matching integer type."""
+    floats = builder.fadd(floats, floats.type(0.0))
+    bits = builder.bitcast(floats, kind)
+    keys = builder.xor(bits, builder.lshr(builder.ashr(bits, kind(63)), kind(1)))
+    return builder.select(builder.fcmp_unordered("uno", floats, floats), kind(NAN_KEY), keys)
+
+
+@intrinsic
+def _float_key(context: Any, number: Any) -> Any:
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return _float_keys(builder, builder.bitcast(arguments[0], ir.DoubleType()), _WORD)
+
+    return types.int64(number), generate
+
+
+def _tester(width: int, form: str = "integers") -> Any:
+    """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, giving one bit each.
+
+    For the form "floats" it tests their keys, and for "bits" it tests ``number & low``.
+    """
     item = ir.IntType(32 if width == 3 else 8 * width)
     n = 512 // item.width
     vector = ir.VectorType(item, n)
@@ -70,9 +113,16 @@ def _tester(width: int) -> Any:
                     packed = _load(builder, at, ir.VectorType(ir.IntType(8), 3 * n))
                     padded = _shuffle(builder, packed, [3 * i + j for i in range(n) for j in (0, 0, 1, 2)])
                     numbers = builder.ashr(builder.bitcast(padded, vector), ir.Constant(vector, [8] * n))
+                elif form == "floats":
+                    numbers = _float_keys(
+                        builder, _load(builder, at, ir.VectorType(ir.DoubleType(), n)), vector
+                    )
                 else:
                     numbers = _load(builder, at, vector)
-                hits = builder.icmp_unsigned("<=", builder.sub(numbers, lows), spans)
+                if form == "bits":
+                    hits = builder.icmp_unsigned("!=", builder.and_(numbers, lows), vector(0))
+                else:
+                    hits = builder.icmp_unsigned("<=", builder.sub(numbers, lows), spans)
                 bits = builder.zext(builder.bitcast(hits, ir.IntType(n)), _WORD)
                 word = builder.or_(word, builder.shl(bits, _WORD(lane)))
             return word
@@ -84,6 +134,7 @@ def _tester(width: int) -> Any:
 
 _load1, _load2, _load3, _load4, _load8 = map(_loader, (1, 2, 3, 4, 8))
 _test1, _test2, _test3, _test4, _test8 = map(_tester, (1, 2, 3, 4, 8))
+_test_floats, _test_bits = _tester(8, "floats"), _tester(4, "bits")
 
 
 @njit("int64(int64, int64, int64)", **_OPTIONS)
@@ -95,6 +146,13 @@ def _number(address: int, width: int, least: int) -> Any:
     if width == 3:
         return _load3(address)
     return _load4(address) if width == 4 else _load8(address)
+
+
+@njit("int64(int64, int64, int64)", **_OPTIONS)
+def _key(number: int, base: int, scale: int) -> Any:
+    if scale > 0:
+        return base + scale * number
+    return _float_key(number / -scale) if scale else _float_key(number)
 
 
 @njit("boolean(int64, int64)", **_OPTIONS)
@@ -113,7 +171,7 @@ def _verify(columns: I64, starts: I64, table: I64, rows: I64, operations: I64) -
             width = columns[c, _WIDTH]
             if width:
                 number = _number(columns[c, _ADDRESS] + row * width, width, columns[c, _LEAST])
-                key = columns[c, _BASE] + columns[c, _SCALE] * number
+                key = _key(number, columns[c, _BASE], columns[c, _SCALE])
                 holds = (table[at, 1] <= key) & (key <= table[at, 2])
                 holds = holds and _is_valid(columns[c, _VALID], columns[c, _FIRST] + row)
                 if not holds:
@@ -123,18 +181,39 @@ def _verify(columns: I64, starts: I64, table: I64, rows: I64, operations: I64) -
     return n_kept
 
 
-@njit("UniTuple(int64, 2)(int64, int64, int64, int64, int64, int64)", **_OPTIONS)
-def _encode(low: int, high: int, width: int, least: int, base: int, scale: int) -> tuple[int, int]:
-    """Convert an interval of keys to one of stored numbers."""
-    if width == 8:
-        return low, high
-    low = max(low, base + scale * least)
-    high = min(high, base + scale * (least + (1 << 8 * width) - 1))
+@njit("int64(int64, int64, int64, int64)", **_OPTIONS)
+def _first_above(key: int, low: int, high: int, scale: int) -> int:
+    """Return the first number in ``low:high`` whose scaled float has a greater key, or `high`."""
+    while low < high:
+        middle = (low + high) >> 1
+        if _key(middle, 0, scale) > key:
+            high = middle
+        else:
+            low = middle + 1
+    return low
+
+
+@njit("UniTuple(int64, 3)(int64, int64, int64, int64, int64, int64, int64)", **_OPTIONS)
+def _encode(low: int, high: int, kind: int, width: int, least: int, base: int, scale: int) -> Any:
+    """Convert a test of keys to one of stored numbers: a verdict, and `low` and `span` for a tester."""
+    if kind == HAS_BIT:
+        return _SOME, 1 << low, 0
+    greatest = ~least if least else 255
+    if scale < 0 and low <= high:
+        low = _first_above(low - 1, least, greatest + 1, scale) if low > -NAN_KEY else least
+        high = _first_above(high, least, greatest + 1, scale) - 1
+    elif scale > 0 and width < 8:
+        low, high = max(low, base + scale * least), min(high, base + scale * greatest)
+        if low <= high:
+            low, high = -((base - low) // scale), (high - base) // scale
     if low > high:
-        return 1, 0
-    if scale == 1:
-        return low - base, high - base
-    return -((base - low) // scale), (high - base) // scale
+        return _EVERY if kind == OUTSIDE else _NONE, 0, 0
+    if low == least and high == greatest:
+        return _NONE if kind == OUTSIDE else _EVERY, 0, 0
+    span = np.uint64(high) - np.uint64(low)
+    if kind == OUTSIDE:  # The complement is an interval that wraps around.
+        return _SOME, np.int64(np.uint64(high) + _ONE), np.int64(~span - _ONE)
+    return _SOME, low, np.int64(span)
 
 
 @njit("uint64(uint64)", **_OPTIONS)
@@ -167,57 +246,156 @@ def _narrow(
     return kept
 
 
+@njit("uint64(int64, int64, int64, boolean, int64, uint64)", **_OPTIONS)
+def _narrow_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: int, left: Any) -> Any:
+    """Keep the rows of a chunk that are NULL, or the others; `words` is an address. See `_narrow`."""
+    kept, flip = np.uint64(0), _ALL if keeps_nulls else np.uint64(0)
+    while left:
+        j = _lowest(left)
+        offset: Any = np.int64(j)
+        row = first + min(64 * offset, last)
+        if row < 0:  # The bitmap begins inside this word.
+            known = np.uint64(0)
+            for bit in range(-row, 64):
+                known |= np.uint64(_is_valid(valid, row + bit)) << np.uint64(bit)
+        else:
+            known = np.uint64(_load8(valid + (row >> 3))) >> np.uint64(row & 7)
+            if row & 7:
+                known |= np.uint64(_load1(valid + (row >> 3) + 8)) << np.uint64(64 - (row & 7))
+        word = np.uint64(_load8(words + 8 * offset)) & (known ^ flip)
+        _store(words + 8 * offset, word)
+        kept |= np.uint64(word != 0) << j
+        left &= left - _ONE
+    return kept
+
+
 @njit(
-    "UniTuple(int64, 2)(int64[:, ::1], int64, int64[::1], int64[:, ::1], int64[::1], int64, int64[:, ::1])",
+    "UniTuple(int64, 2)(int64[:, ::1], int64, int64[::1], int64[:, ::1], int64[::1], int64, int64[:, ::1],"
+    " uint64[:, ::1], uint64[:, ::1])",
     **_OPTIONS,
 )
 def _sweep(
-    columns: I64, n_rows: int, starts: I64, table: I64, operations: I64, cursor: int, pairs: I64
+    columns: I64,
+    n_rows: int,
+    starts: I64,
+    table: I64,
+    operations: I64,
+    cursor: int,
+    pairs: I64,
+    among: U64,
+    bitmaps: U64,
 ) -> tuple[int, int]:
-    """Fill `pairs`; return their number, and the cursor to resume from or -1."""
+    """Fill `pairs`; return their number, and the cursor to resume from or -1.
+
+    If `bitmaps` has rows, fill these instead, and add their populations to ``pairs[0]``.
+    """
+    tests = np.empty((table.shape[0], 3), np.int64)
+    for operation in operations:
+        for at in range(starts[operation], starts[operation + 1]):
+            c, kind = table[at, 0], table[at, 3]
+            if kind <= HAS_BIT and columns[c, _WIDTH]:
+                tests[at, 0], tests[at, 1], tests[at, 2] = _encode(
+                    table[at, 1],
+                    table[at, 2],
+                    kind,
+                    columns[c, _WIDTH],
+                    columns[c, _LEAST],
+                    columns[c, _BASE],
+                    columns[c, _SCALE],
+                )
     words = np.empty(64, np.uint64)
+    # For each open union: the rows that entered it, and those that its finished branches kept.
+    unions = np.empty((DEPTH_MAX, 128), np.uint64)
+    here = np.int64(words.ctypes.data)
     n_pairs, resume = 0, cursor % operations.size
     for start in range(cursor // operations.size * _CHUNK, n_rows, _CHUNK):
         n_words = (min(n_rows - start, _CHUNK) + 63) // 64
         # The last word overlaps its predecessor rather than reading past the end.
         last = n_rows - 64 - start
-        tail = _ALL << np.uint64(max(64 * (n_words - 1) - last, 0))
+        overlap = np.uint64(max(64 * (n_words - 1) - last, 0))
         for place in range(resume, operations.size):
-            if n_pairs + _CHUNK > pairs.shape[1]:
+            if bitmaps.shape[0] == 0 and n_pairs + _CHUNK > pairs.shape[1]:
                 return n_pairs, start // _CHUNK * operations.size + place
-            operation, left = operations[place], _ALL >> np.uint64(64 - n_words)
+            operation, left, depth = operations[place], _ALL >> np.uint64(64 - n_words), 0
             for i in range(64):
-                words[i] = _ALL
-            words[n_words - 1] = tail
+                words[i] = _ALL if i < n_words else np.uint64(0)
+            if among.shape[0]:
+                for i in range(n_words):
+                    words[i] = among[np.uint64(min(place, among.shape[0] - 1)), np.uint64(start // 64 + i)]
+            words[n_words - 1] <<= overlap
             for at in range(starts[operation], starts[operation + 1]):
-                c = table[at, 0]
+                c, kind = table[at, 0], table[at, 3]
+                if kind >= OR_BEGIN:
+                    depth += kind == OR_BEGIN
+                    top = np.uint64(depth - 1)
+                    if kind == OR_BEGIN:
+                        for i in range(64):
+                            unions[top, i], unions[top, 64 + i] = words[i], 0
+                    elif kind == OR_NEXT:
+                        for i in range(64):
+                            unions[top, 64 + i] |= words[i]
+                            words[i] = unions[top, i]
+                    else:
+                        for i in range(64):
+                            words[i] |= unions[top, 64 + i]
+                    depth -= kind == OR_END
+                    left = ~_test8(here, 0, 0)
+                    continue
                 address, width, least = columns[c, _ADDRESS], columns[c, _WIDTH], columns[c, _LEAST]
                 if width == 0 or left == 0:
                     continue
                 address += start * width
-                low, high = _encode(
-                    table[at, 1], table[at, 2], width, least, columns[c, _BASE], columns[c, _SCALE]
-                )
-                if low > high:
+                verdict, low, span = tests[at, 0], tests[at, 1], tests[at, 2]
+                if kind in (IS_NULL, NOT_NULL):
+                    verdict = _NONE if kind == IS_NULL and columns[c, _VALID] == 0 else _EVERY
+                    if columns[c, _VALID]:
+                        first = columns[c, _FIRST] + start
+                        left = _narrow_nulls(columns[c, _VALID], first, last, kind == IS_NULL, here, left)
+                if verdict == _EVERY:
+                    continue
+                if verdict == _NONE:
                     left = np.uint64(0)
+                    for i in range(64):
+                        words[i] = 0
                 elif n_rows < 64:
                     word = np.uint64(0)
                     for row in range(n_rows):
                         number = _number(address + row * width, width, least)
-                        word |= np.uint64((low <= number) & (number <= high)) << np.uint64(64 - n_rows + row)
+                        number = number if columns[c, _SCALE] else _float_key(number)
+                        hit = np.uint64(number) - np.uint64(low) <= np.uint64(span)
+                        hit = number & low != 0 if kind == HAS_BIT else hit
+                        word |= np.uint64(hit) << np.uint64(64 - n_rows + row)
                     words[0] &= word
                     left = np.uint64(words[0] != 0)
                 elif width == 1:
-                    left = _narrow(_test1, 1, address, last, low, high - low, words, left)
+                    left = _narrow(_test1, 1, address, last, low, span, words, left)
                 elif width == 2:
-                    left = _narrow(_test2, 2, address, last, low, high - low, words, left)
+                    left = _narrow(_test2, 2, address, last, low, span, words, left)
                 elif width == 3:
-                    left = _narrow(_test3, 3, address, last, low, high - low, words, left)
+                    left = _narrow(_test3, 3, address, last, low, span, words, left)
+                elif kind == HAS_BIT:
+                    left = _narrow(_test_bits, 4, address, last, low, span, words, left)
                 elif width == 4:
-                    left = _narrow(_test4, 4, address, last, low, high - low, words, left)
+                    left = _narrow(_test4, 4, address, last, low, span, words, left)
+                elif columns[c, _SCALE]:
+                    left = _narrow(_test8, 8, address, last, low, span, words, left)
                 else:
-                    left = _narrow(_test8, 8, address, last, low, high - low, words, left)
-            begin = n_pairs
+                    left = _narrow(_test_floats, 8, address, last, low, span, words, left)
+            # By now few words are left to check for NULL.
+            for at in range(starts[operation], starts[operation + 1] if left else 0):
+                c = table[at, 0]
+                if table[at, 3] == COMPARE and columns[c, _VALID]:
+                    left = _narrow_nulls(
+                        columns[c, _VALID], columns[c, _FIRST] + start, last, False, here, left
+                    )
+            if bitmaps.shape[0]:
+                words[n_words - 1] >>= overlap
+                count = np.uint64(0)
+                for i in range(n_words):
+                    bitmaps[np.uint64(place), np.uint64(start // 64 + i)] = words[i]
+                    count += count_bits(words[i])
+                pairs[0, place] += np.int64(count)
+                continue
             while left:
                 j = _lowest(left)
                 offset: Any = 64 * np.int64(j)
@@ -228,13 +406,6 @@ def _sweep(
                     pairs[1, n_pairs] = operation
                     n_pairs += 1
                     word &= word - _ONE
-            for at in range(starts[operation], starts[operation + 1] if n_pairs > begin else 0):
-                valid, first = columns[table[at, 0], _VALID], columns[table[at, 0], _FIRST]
-                if valid:
-                    end, n_pairs = n_pairs, begin
-                    for i in range(begin, end):
-                        pairs[0, n_pairs] = row = pairs[0, i]
-                        n_pairs += _is_valid(valid, first + row)
         resume = 0
     return n_pairs, -1
 
@@ -250,7 +421,7 @@ def _describe(columns: Columns) -> I64:
         least = 0 if width == 1 and numbers.dtype.kind == "u" else -1 << 8 * width - 1
         nulls = 0 if valid is None else valid.ctypes.data
         descriptors.append((numbers.ctypes.data + first * width, width, least, base, scale, nulls, first))
-    return np.array(descriptors, np.int64)
+    return np.array(descriptors, np.int64).reshape(-1, 7)
 
 
 def sweep(
@@ -262,11 +433,25 @@ def sweep(
     room = min(2_048 + 64 * len(operations), n_pairs)
     while cursor >= 0:
         pairs = np.empty((2, room + _CHUNK), np.int64)
-        n, cursor = _sweep(described, n_rows, starts, table, operations, cursor, pairs)
+        n, cursor = _sweep(
+            described, n_rows, starts, table, operations, cursor, pairs, _NO_BITMAPS, _NO_BITMAPS
+        )
         if n:
             found = pairs[:, :n] if cursor >= 0 else pairs[:, :n].copy()
             yield found[0], found[1]
         room = min(8 * room, n_pairs)
+
+
+def select(
+    columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, among: U64 | None
+) -> tuple[U64, I64]:
+    """Return the bitmaps of the matching rows, and their numbers; see `comparing.select`."""
+    bitmaps = np.empty((len(operations), -(-n_rows // 64)), np.uint64)
+    counts = np.zeros((1, len(operations)), np.int64)
+    if len(operations):
+        among = _NO_BITMAPS if among is None else among
+        _sweep(_describe(columns), n_rows, starts, table, operations, 0, counts, among, bitmaps)
+    return bitmaps, counts[0]
 
 
 def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64) -> tuple[I64, I64]:

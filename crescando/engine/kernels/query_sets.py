@@ -1,27 +1,79 @@
-"""Kernels on query sets: one 64-bit word per row, with a bit for each operation that the row satisfies."""
+"""Kernels that consume matches: bitmaps with one row per operation and one bit per table row."""
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 import numpy as np
 
-from crescando.engine.kernels.plain import I32, I64, U64
+from crescando.engine.kernels.plain import I64, U64
+
+NO_MINIMUM = (1 << 63) - 1
+
+HASH_KEY, HASH_PARENT = np.uint64(0x9E37_79B9_7F4A_7C15), np.uint64(0xD6E8_FEB8_6659_FD93)
 
 
-def intersect(sets: U64, table: U64, codes: I32) -> None:
-    """Intersect each row's set with ``table[code]``."""
-    sets &= table.take(codes)
+def list_rows(bitmaps: U64, counts: I64) -> I64:
+    """Return the rows of one bitmap after another, given their populations."""
+    words = bitmaps.ravel()
+    used = (words != 0).nonzero()[0]
+    bits = np.unpackbits(words[used].view(np.uint8), bitorder="little").view(np.bool_).nonzero()[0]
+    rows: I64 = (used % bitmaps.shape[1] << 6)[bits >> 6] + (bits & 63)
+    return rows
 
 
-def count_members(sets: U64) -> I64:
-    """Return how many sets contain each of the 64 operations."""
-    return np.asarray(_bits(sets[sets != 0]).sum(axis=0, dtype=np.int64))
+def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
+    """Aggregate each bitmap's rows by cell; the result has the shape (fields, bitmaps, cells).
+
+    A field is a number for each row, and whether its minimum is wanted instead of its sum.
+    """
+    found = np.zeros((len(fields), len(bitmaps), n_cells), np.int64)
+    found[[is_minimum for _, is_minimum in fields]] = NO_MINIMUM
+    for place, bitmap in enumerate(bitmaps):
+        rows = np.unpackbits(bitmap.view(np.uint8), bitorder="little").view(np.bool_).nonzero()[0]
+        some = cells[rows]
+        for totals, (numbers, is_minimum) in zip(found[:, place], fields, strict=True):
+            (np.minimum if is_minimum else np.add).at(totals, some, numbers[rows])
+    return found
 
 
-def list_members(sets: U64, n_members: int) -> tuple[I64, I64]:
-    """Return the row and bit of every member, of which there are `n_members`, ordered by row and bit."""
-    rows, bits = np.divmod(_bits(sets).ravel().nonzero()[0], 64)
-    return rows, bits
+def number_keys(
+    table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
+) -> tuple[int, int]:
+    """Number the distinct (parent, key) pairs in order of first occurrence, from `n_used` on.
 
-
-def _bits(sets: U64) -> np.ndarray[tuple[int, ...], np.dtype[np.uint8]]:
-    return np.unpackbits(sets.astype("<u8").view(np.uint8), bitorder="little").reshape(-1, 64)
+    `table` is a hash table of (key, ``parent << 32 | number``) rows, in which -1 marks a free one. Its
+    size is a power of two. Stops early rather than exceed ``len(firsts)`` new pairs, whose positions go
+    there. Returns how many of `numbers` were filled, and the count of new pairs.
+    """
+    last, shift = len(table) - 1, np.uint64(65 - len(table).bit_length())
+    mixed = (keys.view(np.uint64) ^ parents.view(np.uint64) * HASH_PARENT) * HASH_KEY
+    slots = (mixed >> shift).astype(np.int64)
+    pending, absent = np.arange(len(keys)), [np.zeros(0, np.int64)]
+    while len(pending):
+        entries = table[slots[pending]]
+        is_free = entries[:, 1] < 0
+        numbers[pending] = entries[:, 1] & 0xFFFF_FFFF
+        absent.append(pending[is_free])
+        pending = pending[
+            ~is_free & ((entries[:, 0] != keys[pending]) | (entries[:, 1] >> 32 != parents[pending]))
+        ]
+        slots[pending] = (slots[pending] + 1) & last
+    new = np.sort(np.concatenate(absent))
+    new = new[np.lexsort((keys[new], parents[new]))]
+    begins = np.ones(len(new), np.bool_)
+    begins[1:] = (keys[new[1:]] != keys[new[:-1]]) | (parents[new[1:]] != parents[new[:-1]])
+    leaders = np.sort(new[begins])
+    numbers[new] = n_used + leaders.searchsorted(new[begins])[begins.cumsum() - 1]
+    n_done = int(leaders[len(firsts)]) if len(leaders) > len(firsts) else len(keys)
+    pending = leaders = leaders[: len(firsts)]
+    firsts[: len(leaders)] = leaders
+    while len(pending):
+        at, wanted = slots[pending], parents[pending] << 32 | numbers[pending]
+        is_free = table[at, 1] < 0
+        table[at[is_free], 1] = wanted[is_free]
+        won = table[at, 1] == wanted
+        table[at[won], 0] = keys[pending[won]]
+        pending = pending[~won]
+        slots[pending] = (slots[pending] + 1) & last
+    return n_done, len(leaders)

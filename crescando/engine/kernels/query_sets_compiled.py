@@ -2,49 +2,156 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from functools import partial
 from typing import Any
 
 import numpy as np
-from numba import njit
+from llvmlite import ir
+from numba import njit, types
+from numba.extending import intrinsic
 
 from crescando.engine.kernels.lanes import count_bits
-from crescando.engine.kernels.plain import I32, I64, U64
+from crescando.engine.kernels.plain import I64, U64
+from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM
 
 _kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
-_ONE, _BYTE, _LOW_BITS = np.uint64(1), np.uint64(255), np.uint64(0x0101_0101_0101_0101)
+_ONE = np.uint64(1)
+
+_TILE = 32
+"""The words of each bitmap that are transposed together."""
 
 
-@_kernel(["(uint64[::1], uint64[::1], int32[::1])"])
-def intersect(sets: U64, table: U64, codes: I32) -> None:
-    """Intersect each row's set with that of its code."""
-    for i in range(sets.size):
-        sets[i] &= table[np.uint32(codes[i])]
+@_kernel(["(uint64[:, ::1], int64[::1])"])
+def list_rows(bitmaps: U64, counts: I64) -> I64:
+    """List the rows of one bitmap after another."""
+    total = 0
+    for count in counts:
+        total += count
+    rows, end = np.empty(total + 4, np.int64), np.uint64(0)
+    for place in range(counts.size):
+        is_sparse = 16 * counts[place] < bitmaps.shape[1]
+        for i in range(bitmaps.shape[1] if counts[place] else 0):
+            word = bitmaps[place, i]
+            if is_sparse and word == 0:
+                continue
+            at, end = end, end + count_bits(word)
+            # Writing four rows whether they exist or not avoids a mispredicted branch per word.
+            while True:
+                for _ in range(4):
+                    rows[at] = 64 * i + np.int64(count_bits(~word & (word - _ONE)))
+                    word &= word - _ONE
+                    at += _ONE
+                if word == 0:
+                    break
+    return rows[:total]
 
 
-@_kernel(["(uint64[::1],)"])
-def count_members(sets: U64) -> I64:
-    """Count eight bits at a time in the bytes of a word, which overflow after 255 rows."""
-    counts = np.zeros(64, np.int64)
-    for start in range(0, sets.size, 224):
-        some = sets[start : start + 224]
-        for shift in range(8):
-            total: Any = np.uint64(0)
-            for i in range(some.size):
-                total += (some[i] >> np.uint64(shift)) & _LOW_BITS
-            for byte in range(8):
-                counts[8 * byte + shift] += np.int64((total >> np.uint64(8 * byte)) & _BYTE)
-    return counts
+def _updater(is_minimum: bool) -> Any:
+    """Return an intrinsic that merges a number into those of eight totals that a byte selects."""
+
+    def update(context: Any, address: Any, chosen: Any, number: Any) -> Any:
+        def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+            vector, lanes = ir.VectorType(ir.IntType(64), 8), ir.VectorType(ir.IntType(32), 8)
+            first = builder.insert_element(vector(ir.Undefined), arguments[2], ir.IntType(32)(0))
+            numbers = builder.shuffle_vector(first, first, lanes(0))
+            mask = builder.bitcast(
+                builder.trunc(arguments[1], ir.IntType(8)), ir.VectorType(ir.IntType(1), 8)
+            )
+            at = builder.inttoptr(arguments[0], vector.as_pointer())
+            old = builder.load(at, align=8)
+            if is_minimum:
+                new = builder.select(builder.icmp_signed("<", numbers, old), numbers, old)
+            else:
+                new = builder.add(old, numbers)
+            builder.store(builder.select(mask, new, old), at, align=8)
+
+        return types.void(types.int64, types.uint64, types.int64), generate
+
+    return intrinsic(update)
 
 
-@_kernel(["(uint64[::1], int64)"])
-def list_members(sets: U64, n_members: int) -> tuple[I64, I64]:
-    """List the row and bit of every member."""
-    rows, bits, n = np.empty(n_members, np.int64), np.empty(n_members, np.int64), 0
-    for row in range(sets.size):
-        word = sets[row]
-        while word:
-            rows[n], bits[n] = row, count_bits(~word & (word - _ONE))
-            word &= word - _ONE
-            n += 1
-    return rows, bits
+_add, _lower = _updater(False), _updater(True)
+
+
+@_kernel(["(uint64[:, ::1], uint64[::1])"])
+def _transpose(bitmaps: U64, sets: U64) -> None:
+    """Turn up to 64 bitmaps into the set of operations of each row."""
+    tile = np.empty(64 * _TILE, np.uint64)
+    for first in range(0, bitmaps.shape[1], _TILE):
+        n_words = min(_TILE, bitmaps.shape[1] - first)
+        for i in range(64 * _TILE):
+            tile[i] = 0
+        for place in range(bitmaps.shape[0]):
+            for i in range(n_words):
+                tile[np.uint64(place * _TILE + i)] = bitmaps[place, np.uint64(first + i)]
+        step, mask = 32, np.uint64(0xFFFF_FFFF)
+        while step:
+            shift, size = np.uint64(step), step * _TILE
+            for base in range(0, 64 * _TILE, 2 * size):
+                for i in range(size):
+                    low, high = np.uint64(base + i), np.uint64(base + size + i)
+                    swapped = ((tile[low] >> shift) ^ tile[high]) & mask
+                    tile[low] ^= swapped << shift
+                    tile[high] ^= swapped
+            step >>= 1
+            mask ^= mask << np.uint64(step)
+        for i in range(n_words):
+            for bit in range(64):
+                sets[np.uint64(64 * (first + i) + bit)] = tile[np.uint64(bit * _TILE + i)]
+
+
+@_kernel(["(uint64[::1], int64[::1], int64[::1], boolean, int64, int64)"])
+def _reduce(sets: U64, cells: I64, numbers: I64, is_minimum: bool, totals: int, n_vectors: int) -> None:
+    """Merge each row's number into the totals of its cell, for all operations of its set at once."""
+    for row in range(cells.size):
+        at, chosen, number = totals + 64 * n_vectors * cells[row], sets[row], numbers[row]
+        if n_vectors == 8 and not is_minimum:
+            for i in range(8):
+                _add(at + 64 * i, chosen >> np.uint64(8 * i), number)
+        elif is_minimum:
+            for i in range(n_vectors):
+                _lower(at + 64 * i, chosen >> np.uint64(8 * i), number)
+        else:
+            for i in range(n_vectors):
+                _add(at + 64 * i, chosen >> np.uint64(8 * i), number)
+
+
+def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
+    """Aggregate each bitmap's rows by cell; see `query_sets.reduce_rows`."""
+    found = np.empty((len(fields), len(bitmaps), n_cells), np.int64)
+    sets = np.empty(64 * bitmaps.shape[1], np.uint64)
+    room = np.empty(n_cells * min(len(bitmaps) + 7, 64) + 8, np.int64)
+    room = room[-room.ctypes.data % 64 // 8 :]  # A vector that straddles two cache lines is much slower.
+    for first in range(0, len(bitmaps), 64):
+        some = bitmaps[first : first + 64]
+        _transpose(some, sets)
+        n_vectors = -(-len(some) // 8)
+        totals = room[: n_cells * 8 * n_vectors].reshape(n_cells, -1)
+        for place, (numbers, is_minimum) in enumerate(fields):
+            totals.fill(NO_MINIMUM if is_minimum else 0)
+            _reduce(sets, cells, numbers, is_minimum, totals.ctypes.data, n_vectors)
+            found[place, first : first + 64] = totals[:, : len(some)].T
+    return found
+
+
+@_kernel(["(int64[:, ::1], int64, int64[::1], int64[::1], int64[::1], int64[::1])"])
+def number_keys(
+    table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
+) -> tuple[int, int]:
+    """Number the distinct (parent, key) pairs; see `query_sets.number_keys`."""
+    last = np.uint64(table.shape[0] - 1)
+    shift, n_new = np.uint64(64) - count_bits(last), 0
+    for i in range(keys.size):
+        parent, key = parents[i], keys[i]
+        slot = ((np.uint64(key) ^ np.uint64(parent) * HASH_PARENT) * HASH_KEY) >> shift
+        while table[slot, 0] != key or table[slot, 1] >> 32 != parent:
+            if table[slot, 1] >= 0:
+                slot = (slot + _ONE) & last
+            elif n_new == firsts.size:
+                return i, n_new
+            else:
+                table[slot, 0], table[slot, 1], firsts[n_new] = key, parent << 32 | n_used + n_new, i
+                n_new += 1
+        numbers[i] = table[slot, 1] & 0xFFFF_FFFF
+    return keys.size, n_new

@@ -73,6 +73,6 @@ def unpack_triples(packed: U8) -> I32:
     return numbers
 
 
-def look_up(table: I32, codes: NDArray[Any]) -> I32:
-    """Return ``table[codes]`` for stored dictionary codes."""
-    return table.take(codes)
+def look_up(table: I32, codes: NDArray[Any], offset: int) -> I32:
+    """Return ``table[codes + offset]``; the result is arbitrary where that lies outside the table."""
+    return table.take(codes.astype(np.int64) + offset, mode="clip")

@@ -97,10 +97,10 @@ def unpack_triples(packed: U8) -> I32:
     return numbers
 
 
-@_kernel([f"(int32[::1], {code}[::1])" for code in ("uint8", "int16", "int32", "int64")])
-def look_up(table: I32, codes: NDArray[Any]) -> I32:
+@_kernel([f"(int32[::1], {code}[::1], int64)" for code in ("uint8", "int8", "int16", "int32", "int64")])
+def look_up(table: I32, codes: NDArray[Any], offset: int) -> I32:
     """Translate codes without widening them first."""
-    found = np.empty(codes.size, np.int32)
+    found, last = np.empty(codes.size, np.int32), np.uint64(table.size - 1)
     for i in range(codes.size):
-        found[i] = table[np.uint64(codes[i])]
+        found[i] = table[min(np.uint64(codes[i] + offset), last)]
     return found

@@ -23,7 +23,6 @@ from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import Group, cover
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.read.collapse import Collapse
 from crescando.engine.scan.read.collector import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
@@ -89,8 +88,7 @@ class Cycle:
         self._matcher = BatchMatcher(table, groups, n_operations, evaluator, sample)
         self._coverage = cover(groups, n_operations, arcs)
         families = Families(groups, n_operations, table.key_ids, evaluator)
-        collapses = [x for group in groups if (x := Collapse.of(group, table, sample, evaluator))]
-        self._search = Search(groups, self._matcher, self._coverage, families, self._slots, collapses)
+        self._search = Search(groups, self._matcher, self._coverage, families, self._slots)
         # The first part of the pass collects what the others find.
         self._first = Part(self._search, self._found)
         self._origins, self._readers = self._first.origins, self._first.readers

@@ -17,10 +17,10 @@ from crescando.engine.base import Cancelled
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import both_valid
 from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.group import Coverage, Group
 from crescando.engine.scan.match.index import PIECE_PAIRS
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.read.collapse import Collapse, Combinations
 from crescando.engine.scan.read.collector import Families, Readers
 from crescando.engine.scan.write.inserts import KeySlots
 from crescando.engine.scan.write.matches import Found
@@ -40,7 +40,6 @@ class Search(NamedTuple):
     coverage: Coverage | None
     families: Families
     slots: KeySlots | None
-    collapses: Sequence[Collapse] = ()
 
 
 class Part:
@@ -71,8 +70,6 @@ class Part:
         self.found = found
         self.slots: list[I64] = []
         self.slot_images: list[I64] = []
-        self._combinations: dict[tuple[int, bytes], Combinations] = {}
-        """By collapse and mask of reads, since reads with different scopes see different blocks."""
 
     def join(self, other: Part) -> None:
         """Take over what a later part found."""
@@ -98,26 +95,17 @@ class Part:
                 block.keep(True)
                 self._scan_block(block, remaining)
                 block.keep(False)
-            for (number, mask), combinations in self._combinations.items():
-                order = self._search.collapses[number].group.order
-                reads = np.frombuffer(mask, np.bool_)
-                reads = reads if remaining is None else reads & remaining[order]
-                for read, keys, states in combinations.groups(reads.nonzero()[0]):
-                    self.readers.add_groups(order[read], keys, states)
-            self._combinations.clear()
 
     def _scan_block(self, block: Block, wanted: Mask | None) -> None:
-        groups, matcher, coverage, _, _, collapses = self._search
+        groups, matcher, coverage, _, _ = self._search
         live, arc = block.live(), block.segment.arc
         if coverage is not None and (blind := coverage.skipped(arc)) is not None:
             wanted = both_valid(wanted, ~blind)
-        whole = counted = collapsed = None
+        whole = condensed = None
         is_cut = coverage is not None and coverage.is_cut[arc]
-        if matcher.is_counted is not None and not is_cut:
-            counted, wanted = both_valid(wanted, matcher.is_counted), both_valid(wanted, ~matcher.is_counted)
-        if collapses and not is_cut:
-            is_collapsed = matcher.mask_of(each.group for each in collapses)
-            collapsed, wanted = both_valid(wanted, is_collapsed), both_valid(wanted, ~is_collapsed)
+        if matcher.is_condensed is not None and not is_cut:
+            condensed = both_valid(wanted, matcher.is_condensed)
+            wanted = both_valid(wanted, ~matcher.is_condensed)
         if matcher.whole and not is_cut:
             is_whole = matcher.mask(matcher.whole)
             whole, wanted = both_valid(wanted, is_whole), both_valid(wanted, ~is_whole)
@@ -125,18 +113,15 @@ class Part:
         writes, reads = ((), ()) if is_idle else self._match(block, wanted, live)
         dirty = self._find_dirty(block, writes)
         self._read(block, reads, dirty)
-        if dirty is not None and (unpaired := [x for x in (whole, counted, collapsed) if x is not None]):
+        if dirty is not None and (unpaired := [x for x in (whole, condensed) if x is not None]):
             for some in unpaired:
                 self._read(block, matcher.scan(block, some, both_valid(live, dirty)), dirty)
             live = both_valid(live, ~dirty)
-        if counted is not None:
-            self.readers.add_counts(matcher.sets.count(block, counted, live))
-        for number, collapse in enumerate(collapses):
-            if collapsed is not None and (chosen := collapsed[collapse.group.order]).any():
-                key = number, chosen.tobytes()
-                if key not in self._combinations:
-                    self._combinations[key] = Combinations(collapse)
-                self._combinations[key].add(block, live)
+        for found in () if condensed is None else matcher.select(block, condensed, live):
+            if isinstance(found, Bitmaps):
+                self.readers.add_bitmaps(block, found)
+            else:
+                self.readers.add_matched(block, found)
         if whole is None:
             return
         for index in matcher.whole:

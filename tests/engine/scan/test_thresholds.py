@@ -25,10 +25,19 @@ from crescando.engine.parallel import Workers
 from crescando.engine.scan import cycle, task
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.engine import ScanEngine
-from crescando.engine.scan.match import batch, comparisons, computed, index, join, sampling
+from crescando.engine.scan.match import (
+    batch,
+    comparisons,
+    computed,
+    domains,
+    index,
+    join,
+    query_sets,
+    sampling,
+)
 from crescando.engine.scan.match import matcher as match
 from crescando.engine.scan.read import paging as cutting
-from crescando.engine.scan.read import rowset, whole_blocks
+from crescando.engine.scan.read import collector, leading, rowset, totals, whole_blocks
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding
@@ -43,7 +52,7 @@ pytestmark = pytest.mark.differential
 SEEDS = 24
 BATCHES = 6
 
-THRESHOLDS: tuple[tuple[Any, str, tuple[int, ...]], ...] = (
+THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (cycle, "PART_LOOKS_MIN", (1,)),
     (index, "PIECE_PAIRS", (1, 7, 1 << 18)),
     (match, "PIECE_PAIRS", (1, 7, 1 << 18)),
@@ -84,6 +93,15 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[int, ...]], ...] = (
     (batch, "COMPOSITE_GROUP", (1, 128)),
     (whole_blocks, "ROWS_MIN", (1, 1 << 15)),
     (predicates, "ROWS_MIN", (1, 1 << 15)),
+    (query_sets, "ROWS_MIN", (1, 1 << 15)),
+    (query_sets, "PAIR_COST", (0, 1 << 30)),
+    (batch, "PATH_COST_MIN", (1, 1 << 60)),
+    (comparisons, "BITMAP_ROWS_MIN", (0,)),
+    (domains, "ROWS_PER_VALUE", (1,)),
+    (collector, "PAIRS_MIN", (1, 1 << 10)),
+    (collector, "SHARED_MATCHES_MIN", ((0, 0), (9, 9))),
+    (leading, "ROWS_PER_STRIPE", (0,)),
+    (totals, "SLOTS_MAX", (2, 1 << 19)),
 )
 
 

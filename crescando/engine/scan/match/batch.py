@@ -2,7 +2,7 @@
 
 Primary keys are located without a scan, and plain comparisons of all shapes share one table. A shape has
 its own `Matcher` only if it needs another kind of index, or has enough operations to pay for one.
-Predicates that no index serves well become query sets.
+On large tables, predicates that no index serves well become query sets.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.frame import Selection, Source
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.scan.match import query_sets
+from crescando.engine.scan.match.bitmaps import OPERATIONS_MAX, Bitmaps
 from crescando.engine.scan.match.comparisons import INDEX_SHARE_MAX, Comparisons
 from crescando.engine.scan.match.group import Group, number_places
 from crescando.engine.scan.match.keys import Located, locate_group
@@ -27,7 +28,6 @@ from crescando.engine.scan.match.matcher import (
     filter_pairs,
 )
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.match.sharing import Sharing
 from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
@@ -37,6 +37,12 @@ LARGE_GROUP = 512
 
 COMPOSITE_GROUP = 128
 """The same, for a shape whose columns are selective only in combination; half as many with NumPy."""
+
+PATH_COST_MIN = 1.0
+"""No index of constants costs less per row."""
+
+BITMAP_BITS = 1 << 25
+"""Blocks are sized so that their bitmaps have about this many bits."""
 
 
 class BatchMatcher:
@@ -48,9 +54,8 @@ class BatchMatcher:
         The groups that aggregate or limit all rows, and so can consume blocks instead of pairs.
     is_write : ndarray of bool, shape (n_operations,), or None
         The updates and deletes, if there are any.
-    sets : QuerySets
-    is_counted : ndarray of bool, shape (n_operations,), or None
-        The counts that `sets` can answer without pairs, if there are any.
+    is_condensed : ndarray of bool, shape (n_operations,), or None
+        The other reads that aggregate or limit many rows, if there are any; see `select`.
     """
 
     def __init__(
@@ -66,8 +71,9 @@ class BatchMatcher:
         self._matchers: dict[int, Matcher] = {}
         self._tabled: list[Group] = []
         self.whole: list[int] = []
-        self.sets = query_sets.QuerySets(table, evaluator)
-        self._in_sets: set[int] = set()
+        self._sets = query_sets.QuerySets(table, n_operations, evaluator, sample)
+        self._undecided: dict[int, tuple[Term, ...]] = {}
+        """For each group in the query sets, the conjuncts that remain to be checked."""
         is_read_only = all(group.plan.is_read for group in groups)
         for index, group in enumerate(groups):
             if not group.plan.gives_rows:
@@ -79,13 +85,31 @@ class BatchMatcher:
         if any(group.plan.residual for group in self._tabled):
             self._has_residual = self.mask(i for i, group in enumerate(groups) if group.plan.residual)
         self._comparisons = Comparisons(table, self._tabled, n_operations, sample) if self._tabled else None
-        # A shape in the query sets keeps its matcher for row images.
-        self._scanning = {i: m for i, m in self._matchers.items() if i not in self._in_sets}
-        self._sharing = Sharing({i: m for i, m in self._scanning.items() if i not in self._located}, table)
-        decided = [groups[index] for index in self._in_sets if not groups[index].plan.undecided]
-        self._is_decided = self.mask_of(decided) if len(decided) < len(self._in_sets) else None
-        counted = [group for group in decided if group.plan.only_counts]
-        self.is_counted = self.mask_of(counted) if counted else None
+        self._scanning = {
+            i: x for i, x in self._matchers.items() if i not in self._undecided and i not in self._located
+        }
+        self._in_sets = self._is_undecided = self.is_condensed = None
+        if table.n_stored >= query_sets.ROWS_MIN:
+            self._find_condensed()
+
+    def _find_condensed(self) -> None:
+        groups = self._groups
+        condensed = self.mask_of(
+            each for each in self._tabled if each.plan.condenses and not each.plan.residual
+        )
+        if self._comparisons is not None and condensed.any():
+            is_frequent = np.zeros(self._n_operations, np.bool_)
+            is_frequent[self._comparisons.frequent()] = True
+            condensed &= is_frequent
+        if self._undecided:
+            self._sets.finish()
+            self._in_sets = self.mask_of(groups[i] for i in self._undecided)
+            undecided = self.mask_of(groups[i] for i, terms in self._undecided.items() if terms)
+            self._is_undecided = undecided if undecided.any() else None
+            condensed |= (
+                self.mask_of(groups[i] for i in self._undecided if groups[i].plan.condenses) & ~undecided
+            )
+        self.is_condensed = condensed if condensed.any() else None
 
     def _route(self, index: int, group: Group, is_read_only: bool) -> None:
         plan = group.plan
@@ -94,21 +118,38 @@ class BatchMatcher:
             self._located[index] = located
             if is_read_only:
                 return  # There will be no row images to match.
-        if query_sets.qualifies(plan, self._table):
-            matcher = Matcher(plan, group.constants, group.every, self._table, self._evaluator, self._sample)
-            if self.sets.add(plan, matcher, group.order):
-                self._matchers[index] = matcher
-                self._in_sets.add(index)
-                return
         fits_table = bool(plan.comparisons) and not self._is_large(group)
+        if (plan.residual or not fits_table) and query_sets.qualifies(plan, self._table):
+            choice = self._sets.choose(group)
+            # The table of comparisons costs less per shape than a program that does the same.
+            is_futile = fits_table and all(any(x is each for each in choice.undecided) for x in plan.residual)
+            if not is_futile and self._beats_indexes(index, choice.cost) and self._sets.add(group, choice):
+                self._undecided[index] = choice.undecided
+                return
         if not fits_table or plan.computed or len(plan.accesses) > len(plan.comparisons):
-            matcher = Matcher(plan, group.constants, group.every, self._table, self._evaluator, self._sample)
-            if not fits_table or matcher.path not in plan.comparisons:
-                self._matchers[index] = matcher
-                if not plan.conjuncts and (plan.shape.is_grouped or plan.shape.limit is not None):
+            if not fits_table or self._matcher(index).path not in plan.comparisons:
+                self._matcher(index)
+                if not plan.conjuncts and plan.condenses:
                     self.whole.append(index)
                 return
+        self._matchers.pop(index, None)
         self._tabled.append(group)
+
+    def _beats_indexes(self, index: int, cost: float) -> bool:
+        return cost <= PATH_COST_MIN or all(cost <= other for _, other in self._matcher(index).costs())
+
+    def _matcher(self, index: int) -> Matcher:
+        """Return a group's own matcher. A group in the query sets needs it only for row images and errors."""
+        if index not in self._matchers:
+            group = self._groups[index]
+            self._matchers[index] = Matcher(
+                group.plan, group.constants, group.every, self._table, self._evaluator, self._sample
+            )
+        return self._matchers[index]
+
+    def undecided(self, index: int) -> tuple[Term, ...] | None:
+        """Return the conjuncts that a group's programs leave to check, or None if it has no programs."""
+        return self._undecided.get(index)
 
     def _is_large(self, group: Group) -> bool:
         n, plan = group.constants.n, group.plan
@@ -134,21 +175,25 @@ class BatchMatcher:
     @property
     def n_looks(self) -> float:
         """The estimated cost per stored row, in index probes."""
-        n_looks = self._sharing.n_looks + self.sets.n_looks
+        n_looks = sum(each.n_looks for each in self._scanning.values()) + self._sets.cost
         return n_looks + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
 
     def block_rows(self, *, with_whole: bool) -> int:
         """Return the block size; `with_whole` if the `whole` groups may have to form pairs."""
         sizes = [m.block_rows for i, m in self._scanning.items() if with_whole or i not in self.whole]
-        if self._in_sets:
-            sizes.append(query_sets.BLOCK_ROWS)
+        if self._undecided:
+            sizes.append(self._sets.block_rows)
+        if masks := [each for each in (self._in_sets, self.is_condensed) if each is not None]:
+            n_bitmaps = min(np.count_nonzero(np.logical_or.reduce(masks)), OPERATIONS_MAX)
+            sizes.append(min(BITMAP_BITS // n_bitmaps, POINT_BLOCK_ROWS))
         if not all(group.plan.comparisons[0].is_point for group in self._tabled):
             sizes.append(WIDE_BLOCK_ROWS)
         return min(sizes, default=POINT_BLOCK_ROWS)
 
     def get_ready(self) -> None:
         """Build the indexes that threads will share."""
-        self._sharing.get_ready()
+        for matcher in self._scanning.values():
+            matcher.get_ready()
 
     def scan(self, block: Block, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
         """Yield the matches of the wanted operations on the live rows of a block."""
@@ -160,27 +205,55 @@ class BatchMatcher:
         scanned = self._scanned
         if wanted is not None:
             scanned = wanted if scanned is None else scanned & wanted
-        if self._comparisons and live is not None and 4 * np.count_nonzero(live) < len(live):
+        if live is not None and 4 * np.count_nonzero(live) < len(live):
             rows = live.nonzero()[0]
-            for found in self._compare(Selection(block, rows), scanned, None) if len(rows) else ():
+            for found in self._match(Selection(block, rows), scanned, None) if len(rows) else ():
                 yield Matched(rows[found.rows], found.operations, found.errors)
         else:
-            yield from self._compare(block, scanned, live)
-        for found in self.sets.match(block, wanted, live) if self._in_sets else ():
-            if self._is_decided is not None:
-                is_decided = self._is_decided[found.operations]
-                for index, some in self.by_group(found.pick(~is_decided)):
-                    terms = self._groups[index].plan.undecided
-                    yield from self._filter(index, block, some.rows, some.operations, terms)
-                found = found.pick(is_decided)
-            if len(found.rows):
+            yield from self._match(block, scanned, live)
+
+    def _match(self, source: Source, wanted: Mask | None, live: Mask | None) -> Iterator[Matched]:
+        yield from self._compare(source, wanted, live)
+        for bitmaps in self._select_sets(source, wanted, live):
+            if isinstance(bitmaps, Matched):
+                yield bitmaps
+                continue
+            for found in bitmaps.pairs():
+                if self._is_undecided is not None:
+                    undecided = self._is_undecided[found.operations]
+                    for index, some in self.by_group(found.pick(undecided)):
+                        yield from self._filter(
+                            index, source, some.rows, some.operations, self._undecided[index]
+                        )
+                    found = found.pick(~undecided)
+                if len(found.rows):
+                    yield found
+        for index, matcher in self._scanning.items():
+            skipped = None if wanted is None else ~wanted[self._groups[index].order]
+            if skipped is None or not skipped.all():
+                for found in matcher.match(
+                    source, None, skipped if skipped is None or skipped.any() else None, live
+                ):
+                    yield self._placed(index, found)
+
+    def select(self, block: Block, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps | Matched]:
+        """Like `scan` for operations in `is_condensed`, but yield bitmaps wherever no row can fail."""
+        tabled = wanted if self._in_sets is None else wanted & ~self._in_sets
+        if self._comparisons is not None and tabled.any():
+            yield from self._comparisons.select(block, tabled, visible)
+        yield from self._select_sets(block, wanted, visible)
+
+    def _select_sets(
+        self, source: Source, wanted: Mask | None, live: Mask | None
+    ) -> Iterator[Bitmaps | Matched]:
+        for found in self._sets.match(source, wanted, live) if self._undecided else ():
+            if isinstance(found, Bitmaps):
                 yield found
-        if not self._scanning:
-            return
-        skipped = {} if wanted is None else {i: ~wanted[self._groups[i].order] for i in self._scanning}
-        skipped = {index: mask for index, mask in skipped.items() if mask.any()}
-        for index, found in self._sharing.match(block, live, skipped.get):
-            yield self._placed(index, found)
+                continue
+            for index in np.unique(self._group_of[found.operations]).tolist():
+                skipped = ~np.isin(self._groups[index].order, found.operations)
+                for matched in self._matcher(index).match(source, found.rows, skipped):
+                    yield self._placed(index, matched)
 
     def rematch(self, source: Source, indices: Sequence[int], start: int, stop: int) -> Iterator[Matched]:
         """Yield the matches on row images of some groups' operations at places ``start:stop``."""
@@ -191,10 +264,10 @@ class BatchMatcher:
             wanted[:start] = wanted[stop:] = False
             yield from self._compare(source, wanted, None)
         for index in indices:
-            if index in self._matchers:
+            if index in self._matchers or index in self._undecided:
                 low, high = self._groups[index].order.searchsorted((start, stop)).tolist()
                 if high > low:
-                    for found in self._matchers[index].window(low, high).match(source, None):
+                    for found in self._matcher(index).window(low, high).match(source, None):
                         yield self._placed(index, found)
 
     def by_group(self, found: Matched) -> Iterator[tuple[int, Matched]]:

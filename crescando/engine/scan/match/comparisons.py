@@ -20,8 +20,10 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.frame import Source, taken
-from crescando.engine.kernels.comparing import Encoded, sweep, verify
+from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.comparing import Encoded, select, sweep, verify
 from crescando.engine.plan import Access
+from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PIECE_PAIRS, Pairs
 from crescando.engine.scan.match.join import ColumnIndex, bounds_of, index_column, value_keys
@@ -40,6 +42,9 @@ INDEX_SHARE_MAX = 1 / 512
 
 INDEX_TESTS_MIN = 1 << 20
 """An index must save this many row comparisons in a block to pay for its calls."""
+
+BITMAP_ROWS_MIN = 2_048
+"""Fewer matches of an operation are cheaper to process as pairs."""
 
 _FEW_STRINGS = 2
 
@@ -74,7 +79,8 @@ class Comparisons:
             entries = entries[:, possible[entries[4]]]
             self._n_strings = self._count_strings()
         entries = entries.take(np.lexsort(entries[3:]), axis=1)
-        self._entries: I64 = entries[:3].T.copy()
+        self._entries: I64 = np.zeros((entries.shape[1], 4), np.int64)
+        self._entries[:, :3] = entries[:3].T
         self._owners = entries[4]
         counts = np.bincount(self._owners, minlength=n_operations)
         self._starts = np.zeros(n_operations + 1, np.int64)
@@ -83,6 +89,7 @@ class Comparisons:
         first = self._starts[self._operations]
         self._leading = entries[0][first]
         self._shares = entries[3][first] / max(sample.n_rows, 1)
+        self._sampled, self._n_sampled = entries[3], sample.n_rows
         self._is_selective = self._shares <= INDEX_SHARE_MAX
         self._indexes: dict[int, ColumnIndex] = {}
 
@@ -104,6 +111,23 @@ class Comparisons:
             counts = np.bincount(leading[self._is_selective[chosen]])
             n_sweeps -= int(np.maximum(counts - SWEEPS_PER_PROBE, 0).sum())
         return n_sweeps / SWEEPS_PER_PROBE + float(self._shares[chosen].sum())
+
+    def frequent(self) -> I64:
+        """Return the operations that should match at least `BITMAP_ROWS_MIN` rows and that no index serves."""
+        if self._is_selective.all():
+            return self._operations[:0]
+        shares = np.multiply.reduceat(self._sampled / self._n_sampled, self._starts[self._operations])
+        return self._operations[~self._is_selective & (shares * self._table.n_stored >= BITMAP_ROWS_MIN)]
+
+    def select(self, source: Source, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps]:
+        """Yield the visible rows for which the comparisons of the wanted operations hold."""
+        columns: list[Encoded | None] = [None] * len(self._accesses)
+        for slot in np.bincount(self._entries[:, 0][wanted[self._owners]]).nonzero()[0].tolist():
+            column_id = self._accesses[slot].column
+            columns[slot] = encoded(source, column_id) or decoded(source, column_id)
+        kernel, among = kernels.selected(select), None if visible is None else packed(visible)
+        for some in slices(self._operations[wanted[self._operations]]):
+            yield Bitmaps(some, *kernel(columns, source.n_rows, self._starts, self._entries, some, among))
 
     def match(self, source: Source, wanted: Mask | None) -> Iterator[Pairs]:
         """Yield the pairs of rows, including tombstones, and wanted operations whose comparisons hold."""
@@ -127,7 +151,7 @@ class Comparisons:
                 left = ((leading != slot) | ~selective).nonzero()[0]
                 operations, leading, selective = operations[left], leading[left], selective[left]
         for slot in [slot for slot in skipped if slot in leading]:
-            columns[slot] = _decoded(source, self._accesses[slot].column)
+            columns[slot] = decoded(source, self._accesses[slot].column)
             skipped.remove(slot)
         table = self._starts, self._entries
         for pairs in kernels.selected(sweep)(columns, source.n_rows, *table, operations, PIECE_PAIRS):
@@ -151,7 +175,7 @@ class Comparisons:
         if index is None:
             # Threads that race here build equal indexes.
             led = self._operations[(self._leading == slot) & self._is_selective]
-            _, low, high = self._entries[self._starts[led]].T
+            _, low, high, _ = self._entries[self._starts[led]].T
             index = self._indexes[slot] = index_column(access, self._table, low, high, led)
         for rows, operations in index.pairs(source, access.column):
             if len(self._entries) > len(self._operations):
@@ -209,17 +233,26 @@ def _are_keys(kind: DataType, comparisons: tuple[tuple[str, Parameter], ...]) ->
 def encoded(source: Source, column_id: int) -> Encoded | None:
     """Return a column in the kernel's format, or None if stored rows would have to be decoded."""
     if not isinstance(source, Block):
-        return _decoded(source, column_id)
+        return decoded(source, column_id)
     lane, bits = source.segment.data[column_id], source.segment.valid.get(column_id)
     valid = None if bits is None else bits.packed
     if isinstance(lane, np.ndarray):
-        return None if lane.dtype.kind == "f" else (lane, 0, 1, valid, source.start)
-    if isinstance(lane, Narrowed) and lane.scale > 0 and abs(lane.base) < _BASE_MAX:
+        return (
+            None if lane.dtype == np.float32 else (lane, 0, int(lane.dtype.kind != "f"), valid, source.start)
+        )
+    if isinstance(lane, Narrowed) and abs(lane.base) < _BASE_MAX:
         return lane.numbers, lane.base, lane.scale, valid, source.start
     return None
 
 
-def _decoded(source: Source, column_id: int) -> Encoded:
-    value = source.column(column_id)
+def decoded(source: Source, column_id: int) -> Encoded:
+    """Return the values of a column in the kernel's format."""
+    return encoded_value(source.column(column_id))
+
+
+def encoded_value(value: Value) -> Encoded:
+    """Return values in the kernel's format."""
     valid = None if value.valid is None else np.packbits(value.valid, bitorder="little")
+    if value.type.is_float:
+        return np.ascontiguousarray(value.data, np.float64), 0, 0, valid, 0
     return value_keys(value), 0, 1, valid, 0

@@ -14,12 +14,15 @@ from crescando.engine.expressions.frame import Frame
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.predicates import is_fused
 from crescando.engine.plan import Access, Computed, Plan, n_nodes
-from crescando.engine.scan.match import query_sets
+from crescando.engine.scan.match.batch import BatchMatcher
+from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.keys import split_key
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS, WIDE_BLOCK_ROWS, Matcher, Path
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Shape, Term
+from crescando.engine.statement.operations import by_shape
+from crescando.engine.statement.shape import Apply, ColumnRef, Operation, Parameter, Shape, Term
 from crescando.engine.storage.table import Table
+from crescando.types import FULL_RING, ProcessId
 
 NODE_COST = 5.0
 """What a node of a predicate costs per row that nothing has ruled out, about."""
@@ -35,6 +38,9 @@ def explain(
         return Explained(*head, 0, (AccessPath("key lookup for each input row", "key", 1.0),), kernel_set)
     constants, sample = Constants([[parameters]]), Sample(table)
     matcher = Matcher(plan, constants, np.zeros(1, np.int64), table, evaluator, sample)
+
+    ((_, members),) = by_shape([Operation(0, ProcessId("", ""), 0, plan.shape, parameters, (FULL_RING,))])
+    routed = BatchMatcher(table, [Group(plan, members, constants)], 1, evaluator, sample)
 
     def without(rest: tuple[Term, ...]) -> tuple[Term, ...]:
         left = set(map(id, rest))
@@ -52,13 +58,10 @@ def explain(
         text = " and ".join(f"{names[column]} = ?" for column in table.key_ids)
         chosen = AccessPath(text, "point" if len(table.key_ids) == 1 else "composite", 0.0)
         step, rest, passing, tester = f"look up the primary key: {text}", key[1], 0.0, ""
-    elif query_sets.qualifies(plan, table) and (sets := query_sets.QuerySets(table, evaluator)).add(
-        plan, matcher, np.zeros(1, np.int64)
-    ):
-        chosen = AccessPath(_conjunction(without(plan.undecided), names), "scan", sets.n_looks)
-        step, rest = f"look up query sets with {kernel_set}: {chosen.text}", plan.undecided
-        passing = share(without(rest))
-        size = query_sets.BLOCK_ROWS
+    elif (undecided := routed.undecided(0)) is not None:
+        chosen = AccessPath(_conjunction(without(undecided), names), "scan", routed.n_looks)
+        step, rest = f"match query sets with {kernel_set}: {chosen.text}", undecided
+        passing, size = share(without(rest)), routed.block_rows(with_whole=False)
     elif plan.comparisons and (only_comparisons or path in plan.comparisons):
         ordered = [paths[each] for each in sorted(plan.comparisons, key=lambda a: share(without(a.others)))]
         chosen, rest, passing = ordered[0], plan.residual, share(without(plan.residual))

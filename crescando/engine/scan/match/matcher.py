@@ -240,13 +240,6 @@ class Matcher:
         for at, operations, rest in self._candidates(join, source, rows):
             yield from self._check(source, at, operations, rest, skipped, live)
 
-    def check(
-        self, source: Source, rows: I64, operations: I64, skipped: Mask | None, live: Mask | None
-    ) -> Iterator[Matched]:
-        """Give the matching ones of pairs for which the comparisons of `path` hold."""
-        for at, some, rest in self._with_rest(rows, operations):
-            yield from self._check(source, at, some, rest, skipped, live)
-
     def _check(
         self,
         source: Source,
@@ -300,14 +293,6 @@ class Matcher:
     def costs(self) -> list[tuple[Path, float]]:
         """Give every access path, and its estimated time per row in that of one look into a bitmap."""
         return [(path, self._cost(path)) for path in self._paths()]
-
-    def pairs_cost(self, terms: tuple[Term, ...]) -> float:
-        """Estimate the time per row to check the pairs that satisfy some conjuncts; see `costs`."""
-        n = self._constants.n
-        frames = [
-            Frame(self._sample, self._constants, None, x, self._evaluator) for x in range(0, n, -(-n // 4))
-        ]
-        return _PAIR_COST * n * float(np.mean([satisfied(terms, each)[0].mean() for each in frames]))
 
     def _paths(self) -> list[Path]:
         plan = self._plan

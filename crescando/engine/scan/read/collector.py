@@ -18,7 +18,7 @@ import numpy as np
 
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.expressions.aggregate import Accumulator
+from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, Source
@@ -26,15 +26,19 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
 from crescando.engine.expressions.values import Errors, Value, empty, first_cause, to_column
 from crescando.engine.parallel import IN_TURN, Workers, worth
+from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
+from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.group import Group, number_places
-from crescando.engine.scan.match.matcher import BLOCK_ROWS, Matched
+from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.row_errors import Failures
-from crescando.engine.scan.read import whole_blocks
+from crescando.engine.scan.read import leading, whole_blocks
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX, Cut, are_light, cut, sums, weights
 from crescando.engine.scan.read.rowset import AllRows, TopRows
+from crescando.engine.scan.read.totals import Totals
 from crescando.engine.statement.operations import Members, join
-from crescando.engine.statement.shape import Column, ColumnRef, Scalar
+from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
+from crescando.engine.validate import parameters_in
 from crescando.types import ProcessId, Scope
 
 _CROWDED = (
@@ -49,6 +53,17 @@ _TOO_LONG = (
 
 VALUES_MAX = 1 << 21
 """Values of outputs that are worked out at a time: of thousands of outputs, for few rows."""
+
+PAIRS_MIN = 1_024
+"""Fewer pairs do not repay the calls of `Totals` or of pruning."""
+
+SHARED_MATCHES_MIN = (0.5, 1 / 128)
+"""Reads share the work on a whole block if they match a row this often: in all, plus for each read."""
+
+DENSE_SHARE_MIN = 1 / 8
+"""A read that matches this share of a block may aggregate it in place."""
+
+_FEW_READS = 4
 
 _NONE: frozenset[int] = frozenset()
 
@@ -74,6 +89,7 @@ class Reader:
         """Reads that nobody waits for; shape (n_operations,); None if there are none."""
         shape = group.plan.shape
         self._grouping: Grouping | None = None
+        self._totals: Totals | None = None
         self._top: TopRows | None = None
         if shape.is_grouped:
             self._grouping = Grouping(shape.aggregates, len(shape.group_by), len(group.members))
@@ -87,7 +103,6 @@ class Reader:
         if shape.limit is not None:
             limits = group.constants.scalar(shape.limit).data
             self._rows = self._top = TopRows(outputs, shape.order, limits)
-            self._late.discard(self._top.first_output)
 
     @property
     def members(self) -> Members:
@@ -108,15 +123,6 @@ class Reader:
 
     def add(self, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
-        sink = self._grouping or self._top
-        if (
-            sink is not None
-            and errors is None
-            and isinstance(source, Block)
-            and whole_blocks.add_pairs(sink, self._group.plan.shape, source, rows, operations)
-        ):
-            self._drop_crowded()
-            return
         step = max(VALUES_MAX // max(len(self._terms) - len(self._late), 1), 1)
         for start in range(0, len(rows), step):
             some = slice(start, start + step)
@@ -129,24 +135,70 @@ class Reader:
         if whole_blocks.add_block(sink, self._group.plan.shape, block, operations, visible):
             self._drop_crowded()
             return
-        for start in range(0, block.n_rows, BLOCK_ROWS):
-            rows = np.arange(start, min(start + BLOCK_ROWS, block.n_rows))
-            rows = rows if visible is None else rows[visible[rows]]
-            step = BLOCK_ROWS // max(len(rows), 1)
-            for first in range(0, len(operations) if len(rows) else 0, step):
-                some = operations[first : first + step]
-                self.add(block, np.tile(rows, len(some)), some.repeat(len(rows)), None)
+        words = packed(np.ones(block.n_rows, np.bool_) if visible is None else visible)
+        for some in slices(operations):
+            counts = np.full(len(some), np.bitwise_count(words).sum(), np.int64)
+            self.add_bitmaps(block, Bitmaps(some, words.repeat(len(some), axis=0), counts))
 
-    def add_counts(self, operations: I64, counts: I64) -> None:
-        """Add rows to some ungrouped ``count(*)`` reads, each of which occurs once."""
-        assert self._grouping is not None
-        assert self._grouping.counts is not None
-        self._grouping.counts[operations] += counts
+    def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
+        """Add the matches of some grouped or limited reads."""
+        sink, n_reads = self._grouping or self._top, len(found.counts)
+        assert sink is not None
+        if isinstance(sink, Grouping) and sink.counts is not None:
+            sink.counts[found.operations] += found.counts
+            return
+        dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
+        if n_reads <= _FEW_READS and dense.any():
+            for index in dense.nonzero()[0].tolist():
+                one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
+                dense[index] = whole_blocks.add_block(sink, self._group.plan.shape, block, one, mask)
+            found = found.pick((~dense).nonzero()[0])
+        fixed, each = SHARED_MATCHES_MIN
+        if len(found.counts) and found.counts.sum() >= (fixed + each * len(found.counts)) * block.n_rows:
+            found = self._add_shared(block, found)
+        for pairs in found.pairs():
+            self.add(block, pairs.rows, pairs.operations, None)
+        self._drop_crowded()
 
-    def add_groups(self, operation: int, keys: list[Value], states: list[Accumulator]) -> None:
-        """Add distinct, already aggregated groups to one read."""
-        assert self._grouping is not None
-        self._grouping.add_groups(np.array([operation]), keys, states)
+    def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
+        """Compute the outputs once for every row, and consume matches together; return those that remain."""
+        if not self._has_shared_outputs():
+            return found
+        frame = Frame(block, self._group.constants, None, 0, self._evaluator)
+        values = [
+            None
+            if term is None or (self._top and place in self._late)
+            else evaluate(term, frame).spread(block.n_rows)
+            for place, term in enumerate(self._terms)
+        ]
+        if any(each is not None and each.error is not None and each.error.any() for each in values):
+            return found
+        if self._top is not None:
+            limits = self._top.limits[found.operations]
+            if stripes := leading.n_stripes(limits, int(found.counts.sum())):
+                found = leading.leading_rows(found, self._sort_key(self._top, frame, values), limits, stripes)
+            return found
+        n_keys = len(self._group.plan.shape.group_by)
+        keys = [value for value in values[:n_keys] if value is not None]
+        is_added = self._open_totals().add_bitmaps(found, block.n_rows, keys, values[n_keys:])
+        return found.pick(np.zeros(0, np.int64)) if is_added else found
+
+    def _has_shared_outputs(self) -> bool:
+        """Whether the outputs are the same for all reads, and safe to compute on rows that none matches."""
+        terms = tuple(term for term in self._terms if isinstance(term, Apply | Parameter))
+        if string_cost.calls(terms, string_cost.GROWING) or any(each.many for each in parameters_in(terms)):
+            return False
+        return all(len(variants(term, self._group.constants, self._group.every)) == 1 for term in terms)
+
+    def _open_totals(self) -> Totals:
+        if self._totals is None:
+            assert self._grouping is not None
+            self._totals = Totals(self._grouping, self._group.plan.shape.aggregates, len(self.members))
+        return self._totals
+
+    def _flush(self) -> None:
+        if self._totals is not None:
+            self._totals.flush()
 
     def _drop_crowded(self) -> None:
         if self._grouping is not None:
@@ -193,6 +245,7 @@ class Reader:
             self.cancelled = other.cancelled if known is None else known | other.cancelled
         if self._grouping is not None:
             assert other._grouping is not None
+            other._flush()
             self._grouping.join(other._grouping)
         else:
             self._rows.join(other._rows)
@@ -210,17 +263,20 @@ class Reader:
     def _group_rows(self, grouping: Grouping, operations: I64, values: list[Value | None]) -> None:
         n_keys = len(self._group.plan.shape.group_by)
         keys = [value for value in values[:n_keys] if value is not None]
-        if len(operations):
+        if len(operations) >= PAIRS_MIN and grouping.counts is None:
+            self._open_totals().add(operations, keys, values[n_keys:])
+        elif len(operations):
             grouping.add(operations, keys, values[n_keys:])
 
     def _gathered(
         self, top: TopRows, source: Source, rows: I64, operations: I64, values: list[Value | None]
     ) -> tuple[I64, list[Value]]:
         """Give the rows that may be in the answer, with the columns that were left for later."""
-        first = values[top.first_output]
-        assert first is not None
-        kept = top.candidates(operations, first)
-        if kept is not None:
+        first = int(operations.min()) if len(operations) >= PAIRS_MIN else None
+        limits = top.limits[:0] if first is None else top.limits[first : int(operations.max()) + 1]
+        if first is not None and (stripes := leading.n_stripes(limits, len(operations))):
+            keys = self._sort_key(top, self._frame(source, rows, operations), values)
+            kept = leading.leading_pairs(operations - first, keys, limits, stripes)
             rows, operations = rows[kept], operations[kept]
             values = [None if value is None else value.take(kept) for value in values]
         frame = self._frame(source, rows, operations)
@@ -229,6 +285,13 @@ class Reader:
             assert term is not None
             values[place] = evaluate(term, frame).spread(len(rows))
         return operations, [value for value in values if value is not None]
+
+    def _sort_key(self, top: TopRows, frame: Frame, values: list[Value | None]) -> I64:
+        terms = self._group.plan.shape.projections
+        return leading.sort_key(
+            (values[output] or evaluate(terms[output].term, frame), is_descending)
+            for output, is_descending in top.order
+        )
 
     def _fail(self, source: Source, rows: I64, operations: I64, errors: Errors) -> None:
         bad = errors.nonzero()[0]
@@ -260,6 +323,7 @@ class Reader:
     def _groups_of_all(self) -> list[tuple[ProcessId, Rows | Partials]]:
         grouping = self._grouping
         assert grouping is not None
+        self._flush()
         self._drop(grouping, grouping.crowded(is_last=True), _CROWDED)
         senders, place = self._layout()
         offsets, keys, states = grouping.lay_out(place, sum(len(some) for _, some in senders))
@@ -438,18 +502,13 @@ class Readers:
         reader = self._reader(int(self._families.family_of[places[0]]))
         reader.add_block(block, self._families.number_of[places], visible)
 
-    def add_counts(self, counts: I64) -> None:
-        """Add a number of rows for each place in the batch; see `Reader.add_counts`."""
-        places = counts.nonzero()[0]
-        families = self._families.family_of[places]
+    def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
+        """Add the matches of any grouped or limited reads; see `Reader.add_bitmaps`."""
+        families = self._families.family_of[found.operations]
         for family in dict.fromkeys(families.tolist()):
-            some = places[families == family]
-            self._reader(family).add_counts(self._families.number_of[some], counts[some])
-
-    def add_groups(self, place: int, keys: list[Value], states: list[Accumulator]) -> None:
-        """Add groups to the read at a place in the batch; see `Reader.add_groups`."""
-        reader = self._reader(int(self._families.family_of[place]))
-        reader.add_groups(int(self._families.number_of[place]), keys, states)
+            some = found.pick((families == family).nonzero()[0])
+            some.operations = self._families.number_of[some.operations]
+            self._reader(family).add_bitmaps(block, some)
 
     def cancel(self, unwanted: Collection[tuple[ProcessId, int]]) -> Mask:
         """Cancel reads by sender and number; return which operations of the batch remain."""

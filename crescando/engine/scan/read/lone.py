@@ -13,7 +13,7 @@ from crescando.engine.base import Rows
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import empty, to_column
-from crescando.engine.kernels.comparing import sweep
+from crescando.engine.kernels.comparing import COMPARE, sweep
 from crescando.engine.plan import Access, Plan
 from crescando.engine.scan.match.comparisons import encoded, intervals
 from crescando.engine.scan.match.matcher import POINT_BLOCK_ROWS
@@ -91,7 +91,7 @@ def _matching(table: Table, sample: Sample, blocks: list[Block], tests: list[_Te
         expected *= n_sampled / max(sample.n_rows, 1)
     if expected > ROWS_MAX:
         return None
-    entries = np.array([(slot, *test[2:]) for slot, test in enumerate(tests)], np.int64)
+    entries = np.array([(slot, *test[2:], COMPARE) for slot, test in enumerate(tests)], np.int64)
     starts, kernel = np.array((0, len(tests)), np.int64), kernels.selected(sweep)
     found, n_found = [], 0
     for block in blocks:

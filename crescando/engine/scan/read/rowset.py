@@ -12,7 +12,7 @@ NaN above everything). Of each read little more than its limit is held.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import partial
 from itertools import groupby, pairwise
@@ -289,26 +289,20 @@ class TopRows(AllRows):
         """The total order as (column id, is descending); empty if any output is computed."""
         self._limits = limits
         self._n_cut = 0
-        self._worst: Value | None = None
-        """First sort key of the last row that each full read would keep."""
-        self._is_full = np.zeros(len(limits), np.bool_)
 
     @property
-    def first_output(self) -> int:
-        """The output column that decides first."""
-        return self._order[0].output if self._order else 0
+    def order(self) -> Iterable[tuple[int, bool]]:
+        """The total order as (output, is descending)."""
+        return self._is_descending.items()
+
+    @property
+    def limits(self) -> I64:
+        """The limit of each read."""
+        return self._limits
 
     def greatest_limit(self, operations: I64) -> int:
         """Return the greatest limit of some reads."""
         return max(self._limits[operations].tolist(), default=0)
-
-    def candidates(self, operations: I64, key: Value) -> I64 | None:
-        """Give the rows that may be among the first, by their first sort key; None for all."""
-        worst = self._worst
-        if worst is None or key.pool is not worst.pool:
-            return None
-        bound = np.where(self._is_full, self._first_keys(worst), KEY_MAX)
-        return (self._first_keys(key) <= bound[operations]).nonzero()[0]
 
     def crowded(self) -> list[int]:
         """Give the reads whose first rows weigh too much; see `AllRows.crowded`."""
@@ -356,7 +350,6 @@ class TopRows(AllRows):
         values = self._outputs(range(len(self._terms)), kept, np.arange(len(kept)), len(kept))
         self._pieces = [_Piece(operations[kept], values)]
         self._n_pending = self._n_cut = len(kept)
-        self._note_worst(operations[kept], values[self.first_output])
 
     def _first(self, operations: I64) -> I64:
         """Return the first pending rows of each read, in order; columns are read only while ties remain."""
@@ -392,13 +385,6 @@ class TopRows(AllRows):
         bound[ordered[at_limit]] = keys[order[at_limit]]
         # Rows that tie with the last one are told apart by the other keys.
         return (keys <= bound[operations]).nonzero()[0]
-
-    def _note_worst(self, operations: I64, key: Value) -> None:
-        counts = np.bincount(operations, minlength=len(self._limits))
-        self._is_full = (counts >= self._limits) & (counts > 0)
-        if self._is_full.any():
-            last = np.maximum(np.cumsum(counts) - 1, 0)
-            self._worst = key.take(last)
 
     def _first_keys(self, key: Value) -> I64:
         """Give one integer per row that never orders two rows wrongly, though it may not tell them apart."""

@@ -61,19 +61,6 @@ def add_block(
     return True
 
 
-def add_pairs(sink: Grouping | AllRows, shape: Shape, block: Block, rows: I64, operations: I64) -> bool:
-    """Use `add_block` if the pairs belong to one read and are dense in their part of the block."""
-    if len(rows) < ROWS_MIN or not (sink.sort_columns if isinstance(sink, TopRows) else shape.group_by):
-        return False
-    start, stop = int(rows.min()), int(rows.max()) + 1
-    if stop - start > 8 * len(rows) or (operations != operations[0]).any():
-        return False
-    visible = np.zeros(stop, np.bool_)
-    visible[rows] = True
-    part = Block(block.segment, block.start + start, block.start + stop, block.types, block.pools)
-    return add_block(sink, shape, part, operations[:1], None if len(rows) == part.n_rows else visible[start:])
-
-
 @dataclass(slots=True)
 class _Encoded:
     """A column of a block as it is stored; `base` and `scale` are as in `Narrowed`."""
@@ -94,7 +81,7 @@ class _Encoded:
         """Return signed integers that sort as the values do."""
         if self.pool is None:
             return float_keys(self.numbers) if self.numbers.dtype.kind == "f" else self.numbers
-        return kernels.selected(reducing.look_up)(self.pool.ranks(), self.numbers)
+        return kernels.selected(reducing.look_up)(self.pool.ranks(), self.numbers, 0)
 
     def decode(self, numbers: NDArray[Any], valid: Mask | None = None) -> Value:
         """Return the values of some numbers, for a narrow column."""

@@ -1,4 +1,4 @@
-"""Shapes that compare one column share an index and answer as if each had its own."""
+"""Several shapes that compare one column give the same answers in one batch as alone."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ import pytest
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match.join import ColumnIndex
-from crescando.engine.scan.match.sharing import SharedJoin
 from crescando.engine.statement.shape import Kind, Operation, Projection, Shape, Term
 from crescando.schema import DataType
 from crescando.types import FULL_RING, RING_MAX, KeyRange
@@ -132,35 +131,6 @@ def test_ranges_of_texts_are_found_by_codes_as_by_ranks(
     monkeypatch.setattr("crescando.engine.scan.match.join._ROWS_PER_TEXT", rows_per_text)
     assert _outcome(ScanEngine(64), 3, 0.3, size) == _outcome(KvEngine(), 3, 0.3, 120)
     assert any(ranked) == (rows_per_text > 0)
-
-
-def test_they_do_share(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Else the test above would compare nothing."""
-    sizes = []
-    make = SharedJoin.__init__
-
-    def counting(self: SharedJoin, matchers: Any, table: Any) -> None:
-        sizes.append(len(matchers))
-        make(self, matchers, table)
-
-    monkeypatch.setattr(SharedJoin, "__init__", counting)
-    _outcome(ScanEngine(64), 0, 0.3, 120)
-    assert sum(sizes) >= 10
-
-
-def test_pairs_of_the_wrong_shape_are_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    split = SharedJoin._split
-
-    def planted(self: SharedJoin, rows: Any, owners: Any) -> Any:
-        for group, pairs in split(self, rows, owners):
-            yield self._groups[0] if len(pairs[1]) % 5 == 0 else group, pairs
-
-    monkeypatch.setattr(SharedJoin, "_split", planted)
-    alone = _outcome(ScanEngine(64), 0, 0.0, 1)
-    try:
-        assert _outcome(ScanEngine(64), 0, 0.0, 120) != alone
-    except IndexError:
-        """An operation that the other shape has not."""
 
 
 def test_reads_that_give_the_same_columns_are_answered_in_one_piece_in_their_order() -> None:

@@ -1,0 +1,56 @@
+"""The matches of some operations on a block, as one bit per operation and row."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.kernels.plain import U64
+from crescando.engine.kernels.query_sets import list_rows
+from crescando.engine.scan.match.index import cut
+from crescando.engine.scan.match.matcher import Matched
+
+OPERATIONS_MAX = 256
+"""Operations whose bitmaps are held at once."""
+
+
+@dataclass(slots=True)
+class Bitmaps:
+    """For each of some operations, the rows on which its predicate is TRUE, and their number."""
+
+    operations: I64
+    words: U64
+    counts: I64
+
+    def pick(self, chosen: I64) -> Bitmaps:
+        """Return the bitmaps at some ascending indices."""
+        first, n = int(chosen[0]) if len(chosen) else 0, len(chosen)
+        some = slice(first, first + n) if n and chosen[-1] == first + n - 1 else chosen
+        return Bitmaps(self.operations[some], self.words[some], self.counts[some])
+
+    def mask(self, index: int, n_rows: int) -> Mask:
+        """Return one bitmap with a byte per row."""
+        return np.unpackbits(self.words[index].view(np.uint8), count=n_rows, bitorder="little").view(np.bool_)
+
+    def pairs(self) -> Iterator[Matched]:
+        """Yield the matches as pairs, in pieces."""
+        for start, stop in cut(self.counts) if self.counts.any() else ():
+            counts = self.counts[start:stop]
+            rows = kernels.selected(list_rows)(self.words[start:stop], counts)
+            yield Matched(rows, self.operations[start:stop].repeat(counts), None)
+
+
+def packed(mask: Mask) -> U64:
+    """Return a mask as a matrix of one bitmap."""
+    words = np.zeros((1, -(-len(mask) // 64)), np.uint64)
+    words.view(np.uint8)[0, : -(-len(mask) // 8)] = np.packbits(mask, bitorder="little")
+    return words
+
+
+def slices(operations: I64) -> Iterator[I64]:
+    """Divide operations so that the memory of their bitmaps is bounded."""
+    return (operations[at : at + OPERATIONS_MAX] for at in range(0, len(operations), OPERATIONS_MAX))

@@ -1,0 +1,213 @@
+"""What the programs of query sets test: stored columns, and arrays that are derived from them per block."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass, field
+from typing import Any, Protocol
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine import kernels
+from crescando.engine.columns.frame_of_reference import Narrowed
+from crescando.engine.columns.sort_keys import Mask
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import evaluate, matches
+from crescando.engine.expressions.frame import Frame, Gathering, Source, taken
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import Value, both_valid
+from crescando.engine.kernels import reducing
+from crescando.engine.kernels.comparing import Encoded
+from crescando.engine.kernels.plain import I32, I64
+from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_value
+from crescando.engine.scan.match.domains import Domain
+from crescando.engine.statement.shape import Term
+from crescando.engine.storage.segment import Block
+
+ADDEND_MAX, ADDENDS_MAX = 1 << 58, 16
+"""Within these bounds, integers can be added in any order without overflow."""
+
+SETS_PER_TABLE = 32
+
+Loaded = tuple[Encoded, Mask | None]
+"""An operand on some rows, and the rows whose predicate it cannot decide, as it may be an ERROR there."""
+
+
+class Operand(Protocol):
+    """One column of the programs."""
+
+    def load(self, source: Shared) -> Loaded:
+        """Return the operand for every row of a source."""
+        ...
+
+
+@dataclass(frozen=True, slots=True)
+class Bound:
+    """A term with the constants of one operation."""
+
+    term: Term
+    constants: Constants
+    operation: int
+    evaluator: Evaluator
+
+    def on(self, source: Source) -> Value:
+        """Evaluate the term on every row."""
+        frame = Frame(source, self.constants, None, self.operation, self.evaluator)
+        return evaluate(self.term, frame).spread(source.n_rows)
+
+
+class Shared(Gathering):
+    """A source with one more column, numbered -1, -2 and so on, for each term that operations share."""
+
+    def __init__(self, source: Source, terms: list[Bound]) -> None:
+        self.source, self.n_rows = source, source.n_rows
+        self._terms = terms
+        self._values: dict[int, Value] = {}
+
+    def column(self, column_id: int) -> Value:
+        """Return a stored column, or a shared term, which is evaluated once."""
+        if column_id >= 0:
+            return self.source.column(column_id)
+        if column_id not in self._values:
+            self._values[column_id] = self._terms[~column_id].on(self.source)
+        return self._values[column_id]
+
+    def take(self, column_id: int, rows: I64) -> Value:
+        """Return some rows of a column."""
+        return taken(self.source, column_id, rows) if column_id >= 0 else self.column(column_id).take(rows)
+
+
+@dataclass(frozen=True, slots=True)
+class Stored:
+    """A column in its stored encoding."""
+
+    column: int
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        return encoded(source.source, self.column) or decoded(source.source, self.column), None
+
+
+@dataclass(slots=True, eq=False)
+class Lookup:
+    """For each value of a domain, the set of up to 32 tests that it passes."""
+
+    domain: Domain
+    n_sets: int = 0
+    table: I32 = field(init=False)
+
+    def __post_init__(self) -> None:
+        self.table = np.zeros(self.domain.n_rows, np.int32)
+
+    def add(self, passing: Mask | I64) -> int:
+        """Add a test by the values that pass it, and return its bit."""
+        bit, words = self.n_sets, self.table.view(np.uint32)
+        if passing.dtype == np.bool_:
+            words |= passing.astype(np.uint32) << np.uint32(bit)
+        else:
+            words[passing] |= np.uint32(1 << bit)
+        self.n_sets += 1
+        return bit
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        column = encoded(source.source, self.domain.column_id)
+        if column is None or column[2] != 1 or column[0].ndim > 1:
+            column = decoded(source.source, self.domain.column_id)
+        numbers, base, _, _, first = column
+        numbers = numbers[first : first + source.n_rows]
+        numbers = numbers.view(np.uint8) if numbers.dtype == np.bool_ else numbers
+        return (
+            kernels.selected(reducing.look_up)(self.table, numbers, base - self.domain.low),
+            0,
+            1,
+            None,
+            0,
+        ), None
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Computed:
+    """A term of any type but strings."""
+
+    bound: Bound
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        value = self.bound.on(source)
+        return encoded_value(value), _failing(value)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Truth:
+    """A predicate, or its negation, as a column that is NULL except where that is TRUE."""
+
+    bound: Bound
+    is_negated: bool
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        value = self.bound.on(source)
+        if self.is_negated:
+            value = Value(value.type, ~value.data, value.valid, value.error)
+        bits = np.packbits(matches(value, source.n_rows)[0], bitorder="little")
+        return (bits, 0, 1, bits, 0), _failing(value)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Sum:
+    """Integer columns (by id) and terms, each added or subtracted; narrow columns are not widened."""
+
+    addends: tuple[tuple[int | Bound, bool], ...]
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        parts, base, magnitude = list[tuple[NDArray[Any], bool]](), 0, 0
+        valid: Mask | None = None
+        doubtful: Mask | None = None
+        for addend, is_negated in self.addends:
+            narrow = _narrow(source.source, addend) if isinstance(addend, int) else None
+            if narrow is None:
+                value = source.column(addend) if isinstance(addend, int) else addend.on(source)
+                numbers, offset, known, failing = value.data, 0, value.valid, _failing(value)
+                largest = max(int(numbers.max()), -int(numbers.min()))
+                if largest >= ADDEND_MAX:
+                    large = (numbers >= ADDEND_MAX) | (numbers <= -ADDEND_MAX)
+                    failing = large if failing is None else failing | large
+                if failing is not None:
+                    doubtful = failing if doubtful is None else doubtful | failing
+            else:
+                numbers, offset, known, largest = narrow
+            parts.append((numbers, is_negated))
+            base, magnitude = base - offset if is_negated else base + offset, magnitude + largest
+            valid = both_valid(valid, known)
+        dtype = np.int16 if magnitude < 1 << 15 else np.int32 if magnitude < 1 << 31 else np.int64
+        total = parts[0][0].astype(dtype)
+        if parts[0][1]:
+            np.negative(total, out=total)
+        for numbers, is_negated in parts[1:]:
+            (np.subtract if is_negated else np.add)(total, numbers, out=total, casting="unsafe")
+        if dtype is np.int64:
+            total, base = np.add(total, base, out=total), 0
+        bits = None if valid is None else np.packbits(valid, bitorder="little")
+        return (total, base, 1, bits, 0), doubtful
+
+
+def _narrow(source: Source, column_id: int) -> tuple[NDArray[Any], int, Mask | None, int] | None:
+    """Return a narrow column's offsets, their base, its validity and a bound on the offsets."""
+    lane = source.segment.data[column_id] if isinstance(source, Block) else None
+    if not isinstance(source, Block) or not isinstance(lane, Narrowed):
+        return None
+    if lane.scale != 1 or abs(lane.base) + (1 << 8 * lane.width) >= min(
+        ADDEND_MAX, 1 << 8 * lane.dtype.itemsize - 1
+    ):
+        return None
+    rows, bits = slice(source.start, source.stop), source.segment.valid.get(column_id)
+    numbers = lane.numbers[rows]
+    if numbers.ndim == 2:
+        numbers = kernels.selected(reducing.unpack_triples)(numbers.reshape(-1))
+    return numbers, lane.base, None if bits is None else bits[rows], 1 << 8 * lane.width - 1
+
+
+def _failing(value: Value) -> Mask | None:
+    return None if value.error is None or not value.error.any() else value.error != 0

@@ -1,0 +1,409 @@
+"""Compile predicates into the programs of `engine.kernels.comparing`, for all operations of a shape at once.
+
+NOT is pushed down to the *atoms*, where NULL satisfies neither a test nor its negation. A program therefore
+keeps exactly the rows on which the predicate is TRUE, except on rows that an operand reports as doubtful.
+Costs are estimates in nanoseconds per stored row, for all operations together.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from functools import partial
+from typing import Any, NamedTuple
+
+import numpy as np
+
+from crescando.engine.columns.sort_keys import I64, Mask, key_intervals
+from crescando.engine.expressions import string_cost
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.expressions.evaluate import matches
+from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.in_list import list_keys
+from crescando.engine.expressions.values import Value
+from crescando.engine.kernels import comparing
+from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
+from crescando.engine.plan import comparison_of, n_nodes
+from crescando.engine.scan.match import operands
+from crescando.engine.scan.match.computed import variants
+from crescando.engine.scan.match.domains import Domain, listed_domain
+from crescando.engine.scan.match.join import bounds_of
+from crescando.engine.scan.match.operands import Bound, Lookup, Operand, Shared, Stored
+from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
+from crescando.engine.storage.table import Table
+from crescando.engine.validate import columns_of, parameters_in
+
+STRING_BYTES_MAX = 256
+"""Functions of a column with a longer string are left to the evaluator, which can be cancelled sooner."""
+
+LIST_MAX = 32
+"""The longest IN list that may become a union of equalities."""
+
+NODES_MAX = 512
+"""Larger conjuncts are left to the evaluator."""
+
+TABLE_BYTES_MAX = 32 << 20
+"""The limit on the lookup tables of one scan."""
+
+TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
+"""Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
+
+_CALL_COST = 40_000.0
+"""Evaluating a term at all, in nanoseconds."""
+
+_LINEAR = frozenset({"=", "<>", "<", "<=", ">", ">="})
+
+Code = list[I64]
+"""Instructions of shape (n_operations, 4)."""
+
+
+class Step(NamedTuple):
+    """One way to run a predicate. `emit` returns None if it turns out to be impossible."""
+
+    cost: float
+    emit: Callable[[], Code | None]
+
+
+class Registry:
+    """The operands, domains and shared terms of all programs of one scan."""
+
+    def __init__(self, table: Table, evaluator: Evaluator) -> None:
+        self.table, self.evaluator = table, evaluator
+        self.operands: list[Operand] = []
+        self.shared: list[Bound] = []
+        self.table_bytes = 0
+        self._slots: dict[object, int] = {}
+        self._domains: dict[int, Domain | None] = {}
+        self._lookups: dict[int, Lookup] = {}
+
+    def slot(self, operand: Operand, key: object = None) -> int:
+        """Return the index of an operand; operands with equal keys are the same."""
+        index = self._slots.setdefault(operand if key is None else key, len(self.operands))
+        if index == len(self.operands):
+            self.operands.append(operand)
+        return index
+
+    def domain(self, column_id: int) -> Domain | None:
+        """Return a column's domain, if it is small."""
+        if column_id not in self._domains:
+            self._domains[column_id] = listed_domain(self.table, column_id)
+        return self._domains[column_id]
+
+    def add_set(self, domain: Domain, passing: Mask | I64) -> tuple[int, int]:
+        """Put the values that pass a test into a lookup table; return its slot and the test's bit."""
+        lookup = self._lookups.get(domain.column_id)
+        if lookup is None or lookup.n_sets == operands.SETS_PER_TABLE:
+            lookup = self._lookups[domain.column_id] = Lookup(domain)
+            self.table_bytes += lookup.table.nbytes
+        return self.slot(lookup), lookup.add(passing)
+
+    def lookup_cost(self, column_id: int, n_sets: int) -> float:
+        """Estimate the cost of further tests by lookup."""
+        lookup = self._lookups.get(column_id)
+        n_free = 0 if lookup is None else operands.SETS_PER_TABLE - lookup.n_sets
+        return -(-max(n_sets - n_free, 0) // operands.SETS_PER_TABLE) * LOOKUP_COST + 2 * TEST_COST * n_sets
+
+
+class Compiler:
+    """Compiles terms with the constants of one shape."""
+
+    def __init__(self, registry: Registry, constants: Constants) -> None:
+        self._registry, self._constants, self._n = registry, constants, constants.n
+        self._table = registry.table
+
+    def step(self, term: Term, is_negated: bool = False, depth: int = 0) -> Step | None:
+        """Return the cheapest way to keep the rows where a term is TRUE, or FALSE if `is_negated`."""
+        if isinstance(term, Apply) and term.op == "not":
+            return self.step(term.args[0], not is_negated, depth)
+        steps = sorted(self._steps(term, is_negated, depth), key=lambda each: each.cost)
+        if not steps:
+            return None
+        return Step(
+            steps[0].cost, lambda: next((x for each in steps if (x := each.emit()) is not None), None)
+        )
+
+    def _steps(self, term: Term, is_negated: bool, depth: int) -> Iterator[Step]:
+        parts = None
+        if isinstance(term, Apply) and term.op in ("and", "or") and depth < comparing.DEPTH_MAX - 1:
+            is_union = (term.op == "or") != is_negated
+            parts = [x for each in term.args if (x := self.step(each, is_negated, depth + is_union))]
+            if len(parts) < len(term.args):
+                return
+            cost = sum(each.cost for each in parts)
+            yield Step(cost, partial(self._junction, parts, is_union))
+            if cost < LOOKUP_COST:
+                return
+        elif (plain := self._plain(term, is_negated)) is not None:
+            yield plain
+            if plain.cost <= 2 * TEST_COST * self._n:
+                return
+        columns = columns_of(term)
+        listed = _listed(term)
+        if listed is None and not self._is_bounded(term):
+            return
+        domain = self._registry.domain(min(columns)) if len(columns) == 1 else None
+        if (
+            domain is not None
+            and self._registry.table_bytes + domain.n_rows * self._n // 8 <= TABLE_BYTES_MAX
+        ):
+            cost = self._registry.lookup_cost(domain.column_id, self._n)
+            if listed is not None and not is_negated:
+                yield Step(cost, partial(self._listed_sets, domain, listed))
+            elif self._is_bounded(term):
+                cost += self._evaluation_cost(term, domain.n_rows) / self._table.n_stored
+                yield Step(cost, partial(self._evaluated_sets, domain, term, is_negated))
+        if parts is None and self._is_bounded(term):
+            yield from self._computed(term, is_negated)
+            n_rows = self._table.n_stored
+            yield Step(self._evaluation_cost(term, n_rows) / n_rows, partial(self._truths, term, is_negated))
+
+    def _is_bounded(self, term: Term) -> bool:
+        """Whether evaluating a term on a block or a domain takes little time and memory."""
+        pools = self._table.pools
+        return not string_cost.calls((term,), string_cost.GROWING) and all(
+            pools[each].longest <= STRING_BYTES_MAX for each in columns_of(term) if each in pools
+        )
+
+    def _junction(self, parts: list[Step], is_union: bool) -> Code | None:
+        codes = [code for each in parts if (code := each.emit()) is not None]
+        if len(codes) < len(parts):
+            return None
+        return self._union(codes) if is_union else [each for code in codes for each in code]
+
+    def _union(self, codes: list[Code]) -> Code:
+        if len(codes) == 1:
+            return codes[0]
+        begin, further = self._instruction(0, comparing.OR_BEGIN), self._instruction(0, comparing.OR_NEXT)
+        body = [each for code in codes for each in (further, *code)]
+        return [begin, *body[1:], self._instruction(0, comparing.OR_END)]
+
+    def _instruction(self, slot: Any, kind: Any, low: Any = 1, high: Any = 0) -> I64:
+        """Return an instruction from scalars or arrays; by default the interval is empty."""
+        instruction = np.empty((self._n, 4), np.int64)
+        instruction[:, 0], instruction[:, 1], instruction[:, 2], instruction[:, 3] = slot, low, high, kind
+        return instruction
+
+    # Comparisons with constants.
+
+    def _plain(self, term: Term, is_negated: bool) -> Step | None:
+        """Return a test of a stored column, if that is all that a term is."""
+        if isinstance(term, Apply) and term.op == "is_null" and isinstance(term.args[0], ColumnRef):
+            operand, kind = Stored(term.args[0].column), NOT_NULL if is_negated else IS_NULL
+            return Step(TEST_COST * self._n, lambda: [self._instruction(self._registry.slot(operand), kind)])
+        found = _compared(term)
+        if found is None or not isinstance(column := found[0], ColumnRef):
+            return None
+        if column.type.is_textual and found[1] not in ("=", "<>", "in"):
+            return None
+        return self._comparison(*found, is_negated, 0.0, lambda: self._registry.slot(Stored(column.column)))
+
+    def _comparison(
+        self, left: Term, op: str, right: Parameter, is_negated: bool, cost: float, slots: Callable[[], Any]
+    ) -> Step | None:
+        """Return the comparison of an operand, which `slots` registers at some cost, with a parameter."""
+        pool = self._table.pools.get(left.column) if isinstance(left, ColumnRef) else None
+        constants = self._constants
+
+        def compare() -> Code:
+            low, high, _ = bounds_of((("=" if op == "<>" else op, right),), left.type, pool, constants)
+            return self._interval(
+                slots(), low, high, is_negated != (op == "<>"), constants.scalar(right).valid
+            )
+
+        def search() -> Code:
+            keys, _, owners = bounds_of((("in", right),), left.type, pool, constants)
+            ranks, slot = np.arange(len(owners)) - owners.searchsorted(owners), slots()
+            low, high = np.ones((width, self._n), np.int64), np.zeros((width, self._n), np.int64)
+            low[ranks, owners] = high[ranks, owners] = keys
+            # NOT IN is never TRUE of a list with a NULL.
+            kind = np.where(lists.has_null, INSIDE, OUTSIDE) if is_negated else INSIDE
+            if is_negated:
+                low[:, lists.has_null], high[:, lists.has_null] = 1, 0
+            tests = [self._instruction(slot, kind, *each) for each in zip(low, high, strict=True)]
+            return [
+                *(tests if is_negated else self._union([[x] for x in tests])),
+                self._instruction(slot, NOT_NULL),
+            ]
+
+        if op != "in":
+            return Step(cost + TEST_COST * self._n, compare)
+        lists = constants.many(right)
+        lengths = np.diff(lists.offsets)
+        width = max(int(lengths.max()), 1)
+        # NULL NOT IN () is TRUE, unlike every other test of NULL.
+        if width > LIST_MAX or (is_negated and not (lengths + lists.has_null).all()):
+            return None
+        return Step(cost + TEST_COST * width * self._n, search)
+
+    def _interval(self, slot: Any, low: I64, high: I64, is_outside: bool, valid: Mask | None) -> Code:
+        kind: Any = OUTSIDE if is_outside else INSIDE
+        if valid is not None:  # A comparison with NULL keeps no row, negated or not.
+            kind, low, high = np.where(valid, kind, INSIDE), np.where(valid, low, 1), np.where(valid, high, 0)
+        return [self._instruction(slot, kind, low, high), self._instruction(slot, NOT_NULL)]
+
+    # Tests of one column, evaluated on its domain.
+
+    def _listed_sets(self, domain: Domain, parameter: Parameter) -> Code:
+        keys, owners = list_keys(domain.column(domain.column_id), self._constants.many(parameter))
+        kept = (keys >= domain.low) & (keys <= domain.low + domain.n_rows - 2)
+        places = np.split(keys[kept] - domain.low, owners[kept].searchsorted(np.arange(1, self._n)))
+        slots, bits = zip(*(self._registry.add_set(domain, each) for each in places), strict=True)
+        stored = self._registry.slot(Stored(domain.column_id))
+        return [self._instruction(slots, HAS_BIT, bits), self._instruction(stored, NOT_NULL)]
+
+    def _evaluated_sets(self, domain: Domain, term: Term, is_negated: bool) -> Code | None:
+        shared: list[Bound] = []
+        hoisted, source = self._hoisted(term, shared), Shared(domain, shared)
+        stored = self._registry.slot(Stored(domain.column_id))
+        test, passes_null = self._instruction(stored, INSIDE), np.zeros(self._n, np.bool_)
+        for some in self._variants(term):
+            value = self._bound(hoisted, int(some[0])).on(source)
+            if value.error is not None and value.error.any():
+                return None
+            if is_negated:
+                value = Value(value.type, ~value.data, value.valid)
+            passing = matches(value, domain.n_rows)[0]
+            passes_null[some], found = passing[-1], passing[:-1].nonzero()[0]
+            if len(found) and found[-1] - found[0] >= len(found):
+                slot, bit = self._registry.add_set(
+                    domain, found if 8 * len(found) < len(passing) else passing
+                )
+                test[some] = slot, bit, 0, HAS_BIT
+            elif len(found):
+                test[some] = stored, domain.low + int(found[0]), domain.low + int(found[-1]), INSIDE
+        code = [test, self._instruction(stored, NOT_NULL)]
+        if not passes_null.any():
+            return code
+        return self._union([code, [self._instruction(stored, np.where(passes_null, IS_NULL, INSIDE))]])
+
+    # Terms that are evaluated on every row.
+
+    def _computed(self, term: Term, is_negated: bool) -> Iterator[Step]:
+        """Yield comparisons of constants with an expression that several operations may share."""
+        if (linear := self._linear(term, is_negated)) is not None:
+            yield linear
+        found = _compared(term)
+        if found is None or found[0].type.is_textual or not isinstance(left := found[0], Apply):
+            return
+        slots = partial(self._slots, left, lambda x: operands.Computed(self._bound(left, x)))
+        cost = len(self._variants(left)) * (self._row_cost(left) + _CALL_COST / self._table.n_stored)
+        if step := self._comparison(*found, is_negated, cost + 3 * TEST_COST * self._n, slots):
+            yield step
+
+    def _linear(self, term: Term, is_negated: bool) -> Step | None:
+        """Return a comparison of integer sums, with all parameters moved to one side."""
+        if (
+            not isinstance(term, Apply)
+            or term.op not in _LINEAR
+            or not all(x.type.is_integer for x in term.args)
+        ):
+            return None
+        addends = [*_addends(term.args[0], False), *_addends(term.args[1], True)]
+        left = [(each, sign) for each, sign in addends if not isinstance(each, Parameter)]
+        if not left or not 2 <= len(addends) <= operands.ADDENDS_MAX:
+            return None
+        right, valid = np.zeros(self._n, np.int64), np.ones(self._n, np.bool_)
+        for each, is_subtracted in addends:
+            if isinstance(each, Parameter):
+                value = self._constants.scalar(each)
+                numbers = value.data.astype(np.int64)
+                if ((numbers >= operands.ADDEND_MAX) | (numbers <= -operands.ADDEND_MAX)).any():
+                    return None
+                right, valid = right + numbers if is_subtracted else right - numbers, valid & value.known()
+        # Stands for the sum in keys and costs; it is never evaluated.
+        whole = Apply(f"sum {[sign for _, sign in left]}", tuple(each for each, _ in left), term.args[0].type)
+
+        def operand(operation: int) -> Operand:
+            return operands.Sum(
+                tuple(
+                    (x.column if isinstance(x, ColumnRef) else self._bound(x, operation), s) for x, s in left
+                )
+            )
+
+        def emit() -> Code:
+            low, high = key_intervals(False, "=" if term.op == "<>" else term.op, right)
+            return self._interval(
+                self._slots(whole, operand), low, high, is_negated != (term.op == "<>"), valid
+            )
+
+        each_cost = sum(0.3 if isinstance(x, ColumnRef) else self._row_cost(x) for x, _ in left)
+        return Step(len(self._variants(whole)) * each_cost + 2 * TEST_COST * self._n, emit)
+
+    def _truths(self, term: Term, is_negated: bool) -> Code:
+        hoisted = self._hoisted(term, self._registry.shared)
+        slots = np.zeros(self._n, np.int64)
+        for some in self._variants(term):
+            slots[some] = self._registry.slot(operands.Truth(self._bound(hoisted, int(some[0])), is_negated))
+        return [self._instruction(slots, NOT_NULL)]
+
+    def _slots(self, term: Term, make: Callable[[int], Operand]) -> I64:
+        """Register an operand for each variant of a term; without parameters, other shapes share it."""
+        slots, key = np.zeros(self._n, np.int64), None if parameters_in((term,)) else term
+        for some in self._variants(term):
+            slots[some] = self._registry.slot(make(int(some[0])), key)
+        return slots
+
+    def _bound(self, term: Term, operation: int) -> Bound:
+        return Bound(term, self._constants, operation, self._registry.evaluator)
+
+    def _variants(self, term: Term) -> list[I64]:
+        every = np.arange(self._n)
+        if self._n == 1 or any(each.many for each in parameters_in((term,))):
+            return list(every[:, None])
+        return variants(term, self._constants, every)
+
+    def _hoisted(self, term: Term, shared: list[Bound]) -> Term:
+        """Replace the parts of a term that are the same for all operations by columns of `Shared`."""
+        if not isinstance(term, Apply) or self._n == 1:
+            return term
+        if columns_of(term) and len(self._variants(term)) == 1:
+            shared.append(self._bound(term, 0))
+            return ColumnRef(-len(shared), term.type)
+        return Apply(term.op, tuple(self._hoisted(each, shared) for each in term.args), term.type)
+
+    def _evaluation_cost(self, term: Term, n_rows: int) -> float:
+        """Estimate the nanoseconds to evaluate a term on some rows for every operation."""
+        shared: list[Bound] = []
+        own = self._row_cost(self._hoisted(term, shared), n_rows)
+        once = sum(self._row_cost(each.term, n_rows) for each in shared)
+        return n_rows * once + len(self._variants(term)) * (n_rows * own + _CALL_COST)
+
+    def _row_cost(self, term: Term, n_rows: int = 1 << 16) -> float:
+        return row_cost(term, self._table, n_rows)
+
+
+def row_cost(term: Term, table: Table, n_rows: int) -> float:
+    """Estimate the nanoseconds per row to evaluate a term on some rows."""
+    if not isinstance(term, Apply):
+        return NODE_COST / 2 if isinstance(term, ColumnRef) else 0.0
+    cost = NODE_COST + sum(row_cost(each, table, n_rows) for each in term.args)
+    if term.op not in ("=", "<>", "in", "is_null") and any(each.type.is_textual for each in term.args):
+        # A function of strings is computed once per distinct string.
+        n_strings = max((len(table.pools.get(each, ())) for each in columns_of(term)), default=0)
+        cost += 3 * NODE_COST + STRING_COST * min(n_strings / max(n_rows, 1), 1.0)
+    return cost + 10 * NODE_COST * (term.op == "in")
+
+
+def is_small(term: Term) -> bool:
+    """Whether a conjunct may be compiled."""
+    return n_nodes(term) <= NODES_MAX
+
+
+def _compared(term: Term) -> tuple[Term, str, Parameter] | None:
+    if isinstance(term, Apply) and term.op == "<>":
+        found = comparison_of(Apply("=", term.args, term.type))
+        return found and (found[0], "<>", found[2])
+    return comparison_of(term)
+
+
+def _listed(term: Term) -> Parameter | None:
+    """Return the list of ``column IN list``."""
+    found = comparison_of(term)
+    return found[2] if found and found[1] == "in" and isinstance(found[0], ColumnRef) else None
+
+
+def _addends(term: Term, is_subtracted: bool) -> Iterator[tuple[Term, bool]]:
+    if isinstance(term, Apply) and term.op in ("+", "-") and all(each.type.is_integer for each in term.args):
+        yield from _addends(term.args[0], is_subtracted)
+        yield from _addends(term.args[1], is_subtracted != (term.op == "-"))
+    else:
+        yield term, is_subtracted

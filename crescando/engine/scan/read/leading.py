@@ -1,0 +1,81 @@
+"""Discard most matches of reads with a LIMIT before they are sorted.
+
+Rows are dealt into stripes. If a read's k-th smallest stripe minimum is t, it has at least k rows up to t
+and needs none beyond. Unlike a running threshold, this works in any order of the rows.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from itertools import islice
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.comparing import INSIDE, select
+from crescando.engine.kernels.query_sets import reduce_rows
+from crescando.engine.scan.match.bitmaps import Bitmaps
+
+ROWS_PER_STRIPE = 2
+"""With fewer matches per stripe, too few would be discarded."""
+
+_COLUMNS_MAX = 3
+_SPAN_MAX = 1 << 62
+
+
+def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
+    """Combine the first (value, is descending) into integers that may tie, but never misorder two rows."""
+    combined, span = None, 1
+    for value, is_descending in islice(columns, _COLUMNS_MAX):
+        keys = value.keys().astype(np.int64, copy=False)
+        low, high = int(keys.min()), int(keys.max())
+        shift = ((high - low + 2) * span // _SPAN_MAX).bit_length()
+        width = (high >> shift) - (low >> shift) + 2
+        if width * span > 2 * _SPAN_MAX - 1:
+            break
+        digits = (keys >> shift if shift else keys) - (low >> shift)
+        if value.valid is not None:
+            digits += 1
+            digits *= value.valid  # NULL comes first.
+        if combined is None:
+            combined = np.subtract(width - 1, digits, out=digits) if is_descending else digits
+        else:
+            combined *= width
+            combined += np.subtract(width - 1, digits, out=digits) if is_descending else digits
+        span *= width
+        if shift or span > _SPAN_MAX >> 4:
+            break
+    assert combined is not None
+    return combined
+
+
+def n_stripes(limits: I64, n_matches: int) -> int:
+    """Return the number of stripes for reads with some limits, or 0 if pruning would not pay."""
+    n = 1 << (2 * max(int(limits.max()), 8) - 1).bit_length()
+    return n if n * len(limits) * ROWS_PER_STRIPE <= n_matches else 0
+
+
+def leading_pairs(operations: I64, keys: I64, limits: I64, stripes: int) -> I64:
+    """Return the pairs that may be among the first; `operations` index `limits`."""
+    minima = np.full(len(limits) * stripes, KEY_MAX)
+    cells = operations * stripes
+    cells += np.arange(len(keys)) & (stripes - 1)
+    np.minimum.at(minima, cells, keys)
+    return (keys <= _bounds(minima.reshape(-1, stripes), limits).take(operations)).nonzero()[0]
+
+
+def leading_rows(found: Bitmaps, keys: I64, limits: I64, stripes: int) -> Bitmaps:
+    """Return the rows that may be among the first, given a key for every row and a limit for every bitmap."""
+    cells, every = np.arange(len(keys)) & (stripes - 1), np.arange(len(limits) + 1)
+    (minima,) = kernels.selected(reduce_rows)(found.words, cells, stripes, [(keys, True)])
+    code = np.tile(np.array([0, KEY_MIN, 0, INSIDE]), (len(limits), 1))
+    code[:, 2] = _bounds(minima, limits)
+    kept = kernels.selected(select)([(keys, 0, 1, None, 0)], len(keys), every, code, every[:-1], found.words)
+    return Bitmaps(found.operations, *kept)
+
+
+def _bounds(minima: I64, limits: I64) -> I64:
+    bounds: I64 = np.sort(minima, axis=1)[np.arange(len(limits)), np.maximum(limits - 1, 0)]
+    return bounds

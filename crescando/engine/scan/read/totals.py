@@ -1,0 +1,265 @@
+"""Aggregate many rows into arrays with a slot for each read and group, which last for the whole scan.
+
+Counts, exact sums and extremes of numbers become *fields*: integers per row that are summed or minimized
+per slot. A field is computed once per row however many reads match it, so that bitmaps can be aggregated
+for 64 reads at a time. Other aggregates receive each distinct value of a slot once.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from math import frexp
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.dtypes import PHYSICAL
+from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
+from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
+from crescando.engine.expressions.grouping import Grouping
+from crescando.engine.expressions.values import Value, concatenate, one_zero
+from crescando.engine.kernels.query_sets import NO_MINIMUM, number_keys, reduce_rows
+from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.statement.shape import Aggregate
+
+SLOTS_MAX = 1 << 19
+"""With more slots or distinct values, the totals move into the `Grouping`, which bounds their number."""
+
+CELLS_MAX = 1 << 21
+"""The limit on the groups of a block times its bitmaps and fields."""
+
+_FLOAT_LIMBS_MAX = 6
+_COUNT_BITS = 21
+_ROWS, _NULLS, _MINIMUM = -1, -2, -3
+
+Field = tuple[int, int]
+"""An aggregate's index, and `_NULLS`, `_MINIMUM` or a limb of its sum; ``(0, _ROWS)`` counts the rows."""
+
+
+class Numbering:
+    """Gives consecutive numbers to the distinct combinations of an earlier number and a value."""
+
+    def __init__(self) -> None:
+        self.size = 0
+        self._table = np.full((1 << 10, 2), -1)
+
+    def number(self, parents: I64, value: Value) -> tuple[I64, I64]:
+        """Return the number of each row, and the rows at which new numbers first occur."""
+        keys = value.data.astype(np.int64) if value.pool is not None else order_keys(value.data)
+        if value.valid is not None and not value.valid.all():
+            keys, parents = keys * value.valid, parents | (~value.valid).astype(np.int64) << 30
+        keys, parents = (np.require(each, np.int64, ("C", "W")) for each in (keys, parents))
+        numbers, found, start = np.empty(len(keys), np.int64), [], 0
+        while True:
+            # Few collisions mean few mispredicted branches, which matters while the table fits the cache.
+            firsts = np.empty(
+                len(self._table) // (8 if len(self._table) < 1 << 15 else 2) - self.size, np.int64
+            )
+            n_done, n_new = kernels.selected(number_keys)(
+                self._table, self.size, parents[start:], keys[start:], numbers[start:], firsts
+            )
+            found.append(firsts[:n_new] + start)
+            self.size, start = self.size + n_new, start + n_done
+            if start == len(keys):
+                return numbers, np.concatenate(found)
+            self._grow()
+
+    def _grow(self) -> None:
+        used = self._table[self._table[:, 1] >= 0]
+        parents, keys, scratch = np.empty((3, self.size), np.int64)
+        places = used[:, 1] & 0xFFFF_FFFF
+        parents[places], keys[places] = used[:, 1] >> 32, used[:, 0]
+        self._table = np.full((4 * len(self._table), 2), -1)
+        kernels.selected(number_keys)(self._table, 0, parents, keys, scratch, scratch.copy())
+
+
+class Totals:
+    """Rows on their way into a `Grouping`, which must not be read before `flush`."""
+
+    def __init__(self, grouping: Grouping, aggregates: Sequence[Aggregate], n_operations: int) -> None:
+        self._grouping, self._aggregates, self._n_operations = grouping, aggregates, n_operations
+        self._reset()
+
+    def _reset(self) -> None:
+        self._pools: list[object] | None = None
+        self._numberings: list[Numbering] = []
+        self._groups: list[tuple[I64, list[Value]]] = []
+        self._n_slots = 0
+        self._fields: dict[Field, I64] = {}
+        self._distinct: dict[int, Numbering] = {}
+        self._accumulators = [accumulator_of(each) for each in self._aggregates]
+
+    def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
+        """Add pairs; see `Grouping.add`."""
+        fields, others = self._split(values)
+        slots = self._slots(operations, keys, values)
+        self._merge((0, _ROWS), slots, 1)
+        for field, numbers in fields.items():
+            self._merge(field, slots, numbers)
+        self._add_others(slots, others)
+
+    def add_bitmaps(
+        self, found: Bitmaps, n_rows: int, keys: Sequence[Value], values: Sequence[Value | None]
+    ) -> bool:
+        """Add the matches in a block, given the values of all its rows; return False if pairs are cheaper."""
+        fields, others = self._split(values)
+        if any(self._aggregates[index].function in ("sum", "avg") for index in others):
+            return False
+        cells, firsts = np.zeros(n_rows, np.int64), np.zeros(1, np.int64)
+        for key in (*keys, *others.values()):
+            cells, firsts = Numbering().number(cells, key)
+        n_cells = len(firsts) * len(found.counts)
+        if n_cells * (len(fields) + 1) > CELLS_MAX or 2 * n_cells > found.counts.sum():
+            return False
+        totals = _reduce(found, cells, len(firsts), fields)
+        owners, used = totals[0, _ROWS].nonzero()
+        rows = firsts[used]
+        slots = self._slots(found.operations[owners], [key.take(rows) for key in keys], values)
+        for field, matrix in totals.items():
+            self._merge(field, slots, matrix[owners, used])
+        self._add_others(slots, {index: value.take(rows) for index, value in others.items()})
+        return True
+
+    def _split(self, values: Sequence[Value | None]) -> tuple[dict[Field, I64], dict[int, Value]]:
+        """Return the fields of the aggregates' arguments, and the arguments that have none."""
+        fields, others = dict[Field, I64](), dict[int, Value]()
+        for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
+            found = {} if value is None else _fields(aggregate.function, value)
+            if found is not None:
+                fields |= {(index, kind): numbers for kind, numbers in found.items()}
+            elif value is not None:
+                others[index] = value
+        return fields, others
+
+    def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
+        # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
+        pools: list[object] = [each.pool for each in (*keys, *values) if each is not None]
+        if pools != self._pools or self._n_slots + sum(x.size for x in self._distinct.values()) > SLOTS_MAX:
+            self.flush()
+            self._pools, self._numberings = pools, [Numbering() for _ in keys]
+        if not keys:
+            self._n_slots = self._n_operations
+            return operations
+        slots = firsts = operations
+        for numbering, key in zip(self._numberings, keys, strict=True):
+            slots, firsts = numbering.number(slots, key)
+        if len(firsts):
+            self._groups.append((operations[firsts], [one_zero(key.take(firsts)) for key in keys]))
+            self._n_slots += len(firsts)
+        return slots
+
+    def _merge(self, field: Field, slots: I64, numbers: I64 | int) -> None:
+        (np.minimum if field[1] == _MINIMUM else np.add).at(self._field(field), slots, numbers)
+
+    def _field(self, field: Field) -> I64:
+        totals = self._fields.get(field)
+        if totals is None or len(totals) < self._n_slots:
+            grown = self._fields[field] = np.full(
+                2 * self._n_slots, NO_MINIMUM if field[1] == _MINIMUM else 0
+            )
+            if totals is not None:
+                grown[: len(totals)] = totals
+        return self._fields[field][: self._n_slots]
+
+    def _add_others(self, slots: I64, others: dict[int, Value]) -> None:
+        for index, value in others.items():
+            if self._aggregates[index].function in ("sum", "avg"):
+                self._accumulators[index].add(slots, self._n_slots, value)
+                self._merge((index, _NULLS), slots, 1)  # The accumulator has counted these rows itself.
+                continue
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, value)
+            self._accumulators[index].add(slots[firsts], self._n_slots, value.take(firsts))
+
+    def flush(self) -> None:
+        """Move everything into the grouping."""
+        if self._n_slots:
+            for index, accumulator in enumerate(self._accumulators):
+                if index not in self._distinct:
+                    self._finish(index, accumulator)
+            owners = [operations for operations, _ in self._groups]
+            lengths = list(map(len, owners))
+            keys = [concatenate(each, lengths) for each in zip(*(x for _, x in self._groups), strict=True)]
+            self._grouping.add_aggregated(
+                np.concatenate(owners) if owners else None, keys, self._accumulators
+            )
+            self._reset()
+
+    def _finish(self, index: int, accumulator: Accumulator) -> None:
+        aggregate, counts = self._aggregates[index], self._field((0, _ROWS))
+        if (index, _NULLS) in self._fields:
+            counts = counts - self._field((index, _NULLS))
+        if aggregate.function in ("min", "max"):
+            assert aggregate.term is not None
+            kind, groups = aggregate.term.type, counts.nonzero()[0]
+            keys = self._field((index, _MINIMUM))[groups]
+            keys = ~keys if aggregate.function == "max" else keys
+            data = (key_floats(keys) if kind.is_float else keys).astype(PHYSICAL[kind])
+            accumulator.add(groups, self._n_slots, Value(kind, data))
+            return
+        accumulator.add_totals(counts, None)
+        for owner, limb in list(self._fields):
+            if owner == index and limb >= 0:
+                accumulator.add_digits(self._field((owner, limb)), limb)
+
+
+def _fields(function: str, value: Value) -> dict[int, I64] | None:
+    """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
+    if function == "count_distinct" or (value.type.is_textual and function != "count"):
+        return None
+    valid = None if value.valid is None or value.valid.all() else value.valid
+    fields = {} if valid is None else {_NULLS: (~valid).astype(np.int64)}
+    if function in ("min", "max"):
+        keys = ~order_keys(value.data) if function == "max" else order_keys(value.data)
+        fields[_MINIMUM] = keys if valid is None else np.where(valid, keys, NO_MINIMUM)
+    elif function != "count" and value.type.is_float:
+        floats = (
+            value.data.astype(np.float64) if valid is None else np.where(valid, value.data, np.float64(0))
+        )
+        limbs = dict(_float_limbs(floats))
+        if floats.any():
+            return None
+        fields |= limbs
+    elif function != "count":
+        numbers = value.data.astype(np.int64, copy=False)
+        numbers = numbers if valid is None else numbers * valid
+        fields |= (
+            {0: numbers} if _magnitude(numbers) < 1 << 32 else {0: numbers & 0xFFFF_FFFF, 1: numbers >> 32}
+        )
+    return fields
+
+
+def _float_limbs(rest: np.ndarray[tuple[int, ...], np.dtype[np.float64]]) -> Iterator[tuple[int, I64]]:
+    """Yield the leading 32-bit digits of floats by limb, and subtract them from `rest`; both are exact."""
+    largest = max(float(rest.max(initial=0)), -float(rest.min(initial=0)))
+    if not 2.0**-700 < largest < 2.0**900:
+        return
+    top = (frexp(largest)[1] + FLOAT_SCALE - 1) // 32
+    for limb in range(top, top - _FLOAT_LIMBS_MAX, -1):
+        digits = np.trunc(rest * 2.0 ** (FLOAT_SCALE - 32 * limb))
+        yield limb, digits.astype(np.int64)
+        rest -= np.multiply(digits, 2.0 ** (32 * limb - FLOAT_SCALE), out=digits)
+        if not rest.any():
+            return
+
+
+def _magnitude(numbers: I64) -> int:
+    return max(int(numbers.max(initial=0)), -int(numbers.min(initial=0)))
+
+
+def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, I64]) -> dict[Field, I64]:
+    """Aggregate the fields and count the rows; each result has the shape (bitmaps, cells)."""
+    # The count travels in the low bits of a small sum, which saves a pass.
+    room = (1 << 62 - _COUNT_BITS) // len(cells) if len(cells) < 1 << _COUNT_BITS else 0
+    carrier = next(
+        (x for x, numbers in fields.items() if x[1] != _MINIMUM and _magnitude(numbers) < room), None
+    )
+    if carrier is None:
+        fields = {**fields, (0, _ROWS): np.ones(len(cells), np.int64)}
+    else:
+        fields = {**fields, carrier: (fields[carrier] << _COUNT_BITS) + 1}
+    given = [(np.require(x, np.int64, ("C", "W")), field[1] == _MINIMUM) for field, x in fields.items()]
+    totals = dict(zip(fields, kernels.selected(reduce_rows)(found.words, cells, n_cells, given), strict=True))
+    if carrier is not None:
+        totals[0, _ROWS] = totals[carrier] & (1 << _COUNT_BITS) - 1
+        totals[carrier] >>= _COUNT_BITS
+    return totals
