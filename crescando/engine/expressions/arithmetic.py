@@ -61,7 +61,7 @@ def multiply(left: Array, right: Array, real: bool) -> Raised:
     product = a * b
     if real:
         return product, None
-    if _is_small(a).all() and _is_small(b).all():
+    if _is_small(left) and _is_small(right):
         return product, None
     # The rounded product tells, except close to the limit itself.
     magnitude = np.abs(a.astype(np.float64) * b.astype(np.float64))
@@ -73,14 +73,16 @@ def multiply(left: Array, right: Array, real: bool) -> Raised:
     return product, raised(overflow, Cause.OVERFLOW)
 
 
-def _is_small(array: Array) -> Mask:
-    small: Mask = (array < _SAFE_FACTOR) & (array > -_SAFE_FACTOR)
-    return small
+def _is_small(array: Array) -> bool:
+    return bool(array.max(initial=0) < _SAFE_FACTOR and array.min(initial=0) > -_SAFE_FACTOR)
 
 
 def divide(left: Array, right: Array, real: bool) -> Raised:
     """Give SQL's ``left / right``: integers truncate toward zero."""
     a, b = widen(left, real), widen(right, real)
+    if b.shape == (1,) and b[0] > 0:
+        # NumPy divides by a constant with multiplications.
+        return a / b if real else (a + ((a >> 63) & (b[0] - 1))) // b[0], None
     zero = b == 0
     divisor = np.where(zero, np.ones(1, b.dtype), b)
     error = raised(zero, Cause.DIVISION_BY_ZERO)

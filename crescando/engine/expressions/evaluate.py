@@ -164,6 +164,15 @@ def _like(term: Apply, values: list[Value]) -> Value:
     return _result(BOOL, values, texts.like(text.strings(), text.data, pattern.strings(), pattern.data))
 
 
+def _ilike(term: Apply, values: list[Value]) -> Value:
+    if len(values) == 2 and len(values[1].data) == 1:
+        (pattern,) = values[1].strings().decode(values[1].data)
+        found = texts.like_quickly(values[0].strings(), values[0].data, pattern, ignore_case=True)
+        if found is not None:
+            return _result(BOOL, values, found)
+    return _string_function(term, values)
+
+
 def _in(term: Apply, frame: Frame) -> Value:
     value = evaluate(term.args[0], frame)
     parameter = term.args[1]
@@ -292,8 +301,7 @@ def _concat(term: Apply, values: list[Value]) -> Value:
 
 
 def _map_text(term: Apply, values: list[Value]) -> Value:
-    function = str.lower if term.op == "lower" else str.upper
-    pool, codes = texts.map_texts(values[0].strings(), values[0].data, function)
+    pool, codes = texts.change_case(values[0].strings(), values[0].data, upper=term.op == "upper")
     return _result(term.type, values, codes, None, pool)
 
 
@@ -484,6 +492,7 @@ _STRICT: dict[str, Callable[[Apply, list[Value]], Value]] = {
     **{f"extract_{field}": _calendar for field in EXTRACT_FIELDS},
     **dict.fromkeys(strings.FUNCTIONS, _string_function),
     "like": _like,
+    "ilike": _ilike,
     "is_null": _is_null,
     "not": _not,
     "round": _round,

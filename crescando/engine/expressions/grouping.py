@@ -97,7 +97,7 @@ class Grouping:
     def add_aggregated(
         self, owners: I64 | None, keys: list[Value], accumulators: Sequence[Accumulator]
     ) -> None:
-        """Add distinct groups, given the read of each; without keys, `owners` is None and a group is a read."""
+        """Add distinct groups, given the read of each; `owners` is None if there are no keys."""
         for accumulator, other in zip(self._accumulators, accumulators, strict=True):
             accumulator.join(other, 0 if owners is None else self._n_groups)
         if owners is not None:

@@ -15,8 +15,8 @@ import numpy as np
 from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.strings import like_matcher
-from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.patterns import like_matcher
+from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.statement.functions import TEXT_MAX, Cause
 from crescando.schema import DataType
 
@@ -91,7 +91,10 @@ def map_distinct(function: Callable[..., Any], values: Sequence[Value], kind: Da
     # The last argument is the most significant, so that each LIKE pattern is compiled once.
     for value in reversed(values):
         if len(value.data) > 1:
-            distinct, codes = np.unique(value.data, return_inverse=True)
+            if value.pool is None:
+                distinct, codes = np.unique(value.data, return_inverse=True)
+            else:
+                distinct, codes = distinct_codes(value.data, len(value.pool))
             if n_distinct > 1:
                 distinct, codes = np.unique(index * len(distinct) + codes, return_inverse=True)
             index, n_distinct = codes, len(distinct)

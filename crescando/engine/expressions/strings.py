@@ -21,6 +21,8 @@ from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import Texts
 from crescando.engine.expressions.datetimes import DAY_US
 from crescando.engine.expressions.decimals import read, write
+from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
+from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, raised
 from crescando.engine.statement.functions import TEXT_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
 from crescando.schema import DataType
@@ -36,9 +38,10 @@ _TIMESTAMP = re.compile(
     r"(Z|[+-][0-9]{2}(?::[0-9]{2})?)?)?",
     re.ASCII,
 )
-_INFIX = re.compile(r"%[^%_]+%")
-_INFIX_BYTES_MAX = 256
-"""Bounds the memory and the passes of a search in the bytes of all strings at once."""
+AUTOMATON_ROWS_MIN = 64
+"""Fewer strings do not repay building an automaton."""
+_SHORT_BYTES = 256
+"""Copying strings up to this length is cheaper than finding the duplicates among them."""
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
@@ -57,9 +60,28 @@ def map_texts(pool: Pool, codes: Array, function: Callable[[str], str]) -> tuple
     return target, target.intern(map(function, texts))[index]
 
 
+def change_case(pool: Pool, codes: Array, *, upper: bool) -> tuple[Pool, I64]:
+    """Convert strings to upper or lower case; ASCII ones without decoding them."""
+    used, index = _used_codes(pool, codes)
+    strings = pool.take(used)
+    if strings.heap.max(initial=0) >= 0x80:
+        return map_texts(pool, codes, str.upper if upper else str.lower)
+    is_changed = strings.heap - np.uint8(ord("a" if upper else "A")) < 26
+    target = Pool()
+    heap = strings.heap ^ is_changed.view(np.uint8) * np.uint8(0x20)
+    return target, target.intern_texts(Texts(heap, strings.offsets))[index]
+
+
+def _used_codes(pool: Pool, codes: Array) -> tuple[Array, Array]:
+    """Return codes that cover some rows, not necessarily distinct ones, and each row's index into them."""
+    if pool.longest > _SHORT_BYTES:
+        return distinct_codes(codes, len(pool))
+    return (np.arange(len(pool)), codes) if len(pool) <= len(codes) else (codes, np.arange(len(codes)))
+
+
 def lengths(pool: Pool, codes: Array) -> I64:
     """Give lengths in code points (or bytes)."""
-    used, index = np.unique(codes, return_inverse=True)
+    used, index = _used_codes(pool, codes)
     return pool.take(used).lengths_in_points()[index]
 
 
@@ -85,6 +107,12 @@ def substrings(
 
     A negative count is an error.
     """
+    if len(starts) == 1 and (counts is None or (len(counts) == 1 and counts[0] >= 0)):
+        start = int(starts[0])
+        part = slice(max(start, 1) - 1, None if counts is None else max(start + int(counts[0]) - 1, 0))
+        used, index = used_texts(pool, codes)
+        target = Pool(binary=pool.binary)
+        return target, target.intern([each[part] for each in used])[index], None
     shape = np.broadcast_shapes(codes.shape, starts.shape, () if counts is None else counts.shape)
     rows = [np.broadcast_to(codes, shape).tolist(), np.broadcast_to(starts, shape).tolist()]
     ends = [None] * shape[0] if counts is None else np.broadcast_to(counts, shape).tolist()
@@ -110,58 +138,6 @@ def substrings(
     return target, target.intern(texts), error if error.any() else None
 
 
-def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -> Callable[[str], bool]:
-    """Compile a LIKE pattern to a matcher whose time is bounded by length times pattern.
-
-    The pieces between ``%`` are found left to right, each at its first place;
-    that is right because each takes the least it can.
-
-    Raises
-    ------
-    ValueError
-        If `escape` is longer than one character, or the pattern ends with it.
-    """
-    if len(escape) > 1:
-        raise ValueError("the escape string must be empty or one character")
-    pieces: list[list[str]] = [[]]
-    characters = iter(pattern)
-    for character in characters:
-        if character == escape:
-            literal = next(characters, None)
-            if literal is None:
-                raise ValueError("the pattern ends with the escape character")
-            pieces[-1].append(re.escape(literal))
-        elif character == "%":
-            pieces.append([])
-        else:
-            pieces[-1].append("." if character == "_" else re.escape(character))
-
-    def compiled(piece: list[str]) -> re.Pattern[str]:
-        # A piece has a fixed length, so that a search is linear in the string.
-        return re.compile("".join(piece), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
-
-    if len(pieces) == 1:
-        whole = compiled(pieces[0])
-        return lambda text: whole.fullmatch(text) is not None
-    first, last = compiled(pieces[0]), compiled(pieces[-1])
-    middle = [compiled(piece) for piece in pieces[1:-1] if piece]
-    n_first, n_last = len(pieces[0]), len(pieces[-1])
-
-    def matches(text: str) -> bool:
-        end = len(text) - n_last
-        if end < n_first or first.match(text) is None or last.match(text, end) is None:
-            return False
-        at = n_first
-        for piece in middle:
-            found = piece.search(text, at, end)
-            if found is None:
-                return False
-            at = found.end()
-        return True
-
-    return matches
-
-
 def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDArray[np.bool_]:
     """Give where texts match patterns, row by row."""
     if len(pattern_codes) == 1:
@@ -169,8 +145,8 @@ def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDAr
         ends = literal_ends(pattern)
         if ends is not None:
             return _has_ends(pool, codes, *ends)
-        if _INFIX.fullmatch(pattern) and pool.longest <= _INFIX_BYTES_MAX:
-            return _contain(pool, codes, pattern[1:-1].encode())
+        if (found := like_quickly(pool, codes, pattern)) is not None:
+            return found
         matches = like_matcher(pattern)
         texts, index = used_texts(pool, codes)
         return np.fromiter(map(matches, texts), np.bool_, len(texts))[index]
@@ -194,19 +170,14 @@ def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDAr
     return result[index]
 
 
-def _contain(pool: Pool, codes: Array, literal: bytes) -> Mask:
-    """Return where strings contain a literal. In UTF-8, a match cannot begin inside a code point."""
-    used, index = distinct_codes(codes, len(pool))
-    strings = pool.take(used)
-    heap, offsets = strings.heap, strings.offsets.astype(np.int64)
-    starts = (heap[: max(int(offsets[-1]) - len(literal) + 1, 0)] == literal[0]).nonzero()[0]
-    for shift, byte in enumerate(literal[1 : pool.longest], 1):
-        starts = starts[heap[starts + shift] == byte]
-    owners = offsets.searchsorted(starts, "right") - 1
-    found = np.zeros(len(used), np.bool_)
-    found[owners[starts + len(literal) <= offsets[owners + 1]]] = True
-    spread: Mask = found[index]
-    return spread
+def like_quickly(pool: Pool, codes: Array, pattern: str, *, ignore_case: bool = False) -> Mask | None:
+    """Return where strings match a pattern without escapes, or None if a kernel cannot decide that."""
+    if len(codes) < AUTOMATON_ROWS_MIN or pool.longest > STRING_BYTES_MAX:
+        return None
+    if not Automata.fit(pattern, ignore_case=ignore_case):
+        return None
+    automata = Automata([pattern], ignore_case=ignore_case)
+    return automata.matches(automata.run(pool, codes), 0)
 
 
 def literal_ends(pattern: str) -> tuple[str, str | None] | None:

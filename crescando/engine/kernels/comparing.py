@@ -2,7 +2,8 @@
 
 Operation p has the *program* ``table[starts[p]:starts[p + 1]]``. Each instruction is a row
 ``(column, low, high, kind)``: an index into the list of columns, a closed interval of keys, and one of
-the kinds below. Each test narrows the rows that the previous ones left. A test whose column is None is skipped.
+the kinds below. Each test narrows the rows that the previous ones left.
+A test whose column is None is skipped.
 """
 
 from __future__ import annotations
@@ -16,9 +17,9 @@ from numpy.typing import NDArray
 from crescando.engine.kernels.plain import I64, U64, Mask, take_bits, widen_bytes
 
 COMPARE, INSIDE, OUTSIDE, HAS_BIT, IS_NULL, NOT_NULL, OR_BEGIN, OR_NEXT, OR_END = range(9)
-"""`COMPARE` keeps the rows within the interval that are not NULL, and may not occur inside an OR. `INSIDE`,
-`OUTSIDE` and `HAS_BIT` (bit `low` of a four-byte number) are arbitrary on NULL. `OR_BEGIN`, `OR_NEXT` and
-`OR_END` delimit the branches of a union."""
+"""`COMPARE` keeps the rows within the interval that are not NULL, and may not occur inside a union.
+`HAS_BIT` keeps those where bit `low` of a four-byte number differs from `high`; like `INSIDE` and `OUTSIDE`,
+it is arbitrary on NULL. `OR_BEGIN`, `OR_NEXT` and `OR_END` delimit the branches of a union."""
 
 DEPTH_MAX = 8
 """The deepest nesting of unions."""
@@ -29,7 +30,8 @@ Encoded = tuple[NDArray[Any], int, int, NDArray[np.uint8] | None, int]
 """``(numbers, base, scale, valid, first)``. The key of row r is ``base + scale * numbers[first + r]``, which
 must not overflow, and bit ``first + r`` of `valid` is clear if it is NULL. The numbers are contiguous: uint8,
 signed integers (int64 only with base 0 and scale 1), or three-byte integers of shape (n, 3). A negative scale
-stands for the floats ``number / -scale``, and scale 0 for numbers that are float64; these have `float_keys`."""
+stands for the floats ``number / -scale``, and scale 0 for numbers that are float64;
+these have `float_keys`."""
 
 Columns = Sequence[Encoded | None]
 
@@ -87,7 +89,7 @@ def select(
                     if index not in loaded:
                         loaded[index] = _loaded(column, numbers[first : first + n_rows])
                     if kind == HAS_BIT:
-                        mask = mask & (loaded[index].view(np.uint32) & (1 << low) != 0)
+                        mask = mask & (loaded[index].view(np.uint32) & (1 << low) != high << low)
                     else:
                         hit = _between(column, loaded[index], low, high)
                         mask = mask & (~hit if kind == OUTSIDE else hit)

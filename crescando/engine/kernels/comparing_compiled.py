@@ -92,7 +92,7 @@ def _float_key(context: Any, number: Any) -> Any:
 def _tester(width: int, form: str = "integers") -> Any:
     """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, giving one bit each.
 
-    For the form "floats" it tests their keys, and for "bits" it tests ``number & low``.
+    For the form "floats" it tests their keys, and for "bits" it tests ``number & low != span``.
     """
     item = ir.IntType(32 if width == 3 else 8 * width)
     n = 512 // item.width
@@ -120,7 +120,7 @@ def _tester(width: int, form: str = "integers") -> Any:
                 else:
                     numbers = _load(builder, at, vector)
                 if form == "bits":
-                    hits = builder.icmp_unsigned("!=", builder.and_(numbers, lows), vector(0))
+                    hits = builder.icmp_unsigned("!=", builder.and_(numbers, lows), spans)
                 else:
                     hits = builder.icmp_unsigned("<=", builder.sub(numbers, lows), spans)
                 bits = builder.zext(builder.bitcast(hits, ir.IntType(n)), _WORD)
@@ -197,7 +197,7 @@ def _first_above(key: int, low: int, high: int, scale: int) -> int:
 def _encode(low: int, high: int, kind: int, width: int, least: int, base: int, scale: int) -> Any:
     """Convert a test of keys to one of stored numbers: a verdict, and `low` and `span` for a tester."""
     if kind == HAS_BIT:
-        return _SOME, 1 << low, 0
+        return _SOME, 1 << low, high << low
     greatest = ~least if least else 255
     if scale < 0 and low <= high:
         low = _first_above(low - 1, least, greatest + 1, scale) if low > -NAN_KEY else least
@@ -230,11 +230,10 @@ def _narrow(
     No store address depends on a comparison, because later loads may have to wait for it.
     """
     kept = np.uint64(0)
-    if left == _ALL and last >= _CHUNK - 64:
+    if count_bits(left) > min(16 * width, 63) and last >= _CHUNK - 64:
         for i in range(64):
             words[i] &= test(address + 64 * i * width, low, span)
-        for i in range(64):
-            kept |= np.uint64(words[i] != 0) << np.uint64(i)
+        kept = ~_test8(np.int64(words.ctypes.data), 0, 0)
     else:
         todo = left
         while todo:
@@ -363,7 +362,7 @@ def _sweep(
                         number = _number(address + row * width, width, least)
                         number = number if columns[c, _SCALE] else _float_key(number)
                         hit = np.uint64(number) - np.uint64(low) <= np.uint64(span)
-                        hit = number & low != 0 if kind == HAS_BIT else hit
+                        hit = number & low != span if kind == HAS_BIT else hit
                         word |= np.uint64(hit) << np.uint64(64 - n_rows + row)
                     words[0] &= word
                     left = np.uint64(words[0] != 0)

@@ -1,12 +1,15 @@
-"""Kernels that consume matches: bitmaps with one row per operation and one bit per table row."""
+"""Kernels that serve many operations at once. A bitmap has one bit per table row."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
 import numpy as np
+from numpy.typing import NDArray
 
-from crescando.engine.kernels.plain import I64, U64
+from crescando.engine.kernels.base import I32, I64, U8, U64
+
+U32 = NDArray[np.uint32]
 
 NO_MINIMUM = (1 << 63) - 1
 
@@ -77,3 +80,29 @@ def number_keys(
         pending = pending[~won]
         slots[pending] = (slots[pending] + 1) & last
     return n_done, len(leaders)
+
+
+def number_cells(
+    table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
+) -> int:
+    """Like `number_keys`, for a table that holds the number, or -1, at ``parent * span + key - low``."""
+    cells = parents * span + (keys - low)
+    absent = (table[cells] < 0).nonzero()[0][::-1]
+    table[cells[absent]] = absent  # The last assignment stays, which is that of the first occurrence.
+    leaders = absent[table[cells[absent]] == absent][::-1]
+    table[cells[leaders]] = n_used + np.arange(len(leaders))
+    firsts[: len(leaders)], numbers[:] = leaders, table[cells]
+    return len(leaders)
+
+
+def run_automata(heap: U8, starts: I64, lengths: I64, moves: U32, initial: U32) -> U32:
+    """Run bit-parallel automata over strings, and return their final states; shape (words, strings).
+
+    On byte b, the states in ``moves[b, 0]`` follow the next lower one, and those in ``moves[b, 1]`` stay.
+    """
+    states, active = np.tile(initial, (len(starts), 1)), np.arange(len(starts))
+    for at in range(int(lengths.max(initial=0))):
+        active = active[lengths[active] > at]
+        move, before = moves[heap[starts[active] + at]], states[active]
+        states[active] = before << 1 & move[:, 0] | before & move[:, 1]
+    return np.ascontiguousarray(states.T)

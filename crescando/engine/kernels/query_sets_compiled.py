@@ -9,11 +9,12 @@ from typing import Any
 import numpy as np
 from llvmlite import ir
 from numba import njit, types
+from numba.core import cgutils
 from numba.extending import intrinsic
 
+from crescando.engine.kernels.base import I32, I64, U8, U64
 from crescando.engine.kernels.lanes import count_bits
-from crescando.engine.kernels.plain import I64, U64
-from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM
+from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM, U32
 
 _kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
 _ONE = np.uint64(1)
@@ -155,3 +156,87 @@ def number_keys(
                 n_new += 1
         numbers[i] = table[slot, 1] & 0xFFFF_FFFF
     return keys.size, n_new
+
+
+@_kernel(["(int32[::1], int64, int64, int64, int64[::1], int64[::1], int64[::1], int64[::1])"])
+def number_cells(
+    table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
+) -> int:
+    """Number the distinct (parent, key) pairs; see `query_sets.number_cells`."""
+    n_new = 0
+    for i in range(keys.size):
+        cell = np.uint64(parents[i] * span + (keys[i] - low))
+        if table[cell] < 0:
+            table[cell], firsts[n_new] = n_used + n_new, i
+            n_new += 1
+        numbers[i] = table[cell]
+    return n_new
+
+
+@intrinsic
+def _byte(context: Any, address: Any) -> Any:
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        return builder.zext(
+            builder.load(builder.inttoptr(arguments[0], ir.IntType(8).as_pointer())), ir.IntType(64)
+        )
+
+    return types.uint64(types.int64), generate
+
+
+@intrinsic
+def _run16(context: Any, begin: Any, end: Any, moves: Any, stride: Any, initial: Any, final: Any) -> Any:
+    """Run sixteen words of automata over the bytes between two addresses, in one register."""
+
+    def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+        begin, end, moves, stride, initial, final = arguments
+        vector, word = ir.VectorType(ir.IntType(32), 16), ir.IntType(64)
+
+        def load(address: Any, kind: Any = vector) -> Any:
+            return builder.load(builder.inttoptr(address, kind.as_pointer()), align=1)
+
+        state = cgutils.alloca_once_value(builder, load(initial))
+        with cgutils.for_range(builder, end, start=begin) as loop:
+            byte = builder.zext(load(loop.index, ir.IntType(8)), word)
+            at, before = (
+                builder.add(moves, builder.mul(byte, builder.add(stride, stride))),
+                builder.load(state),
+            )
+            moved = builder.and_(builder.shl(before, vector(1)), load(at))
+            builder.store(builder.or_(moved, builder.and_(before, load(builder.add(at, stride)))), state)
+        builder.store(builder.load(state), builder.inttoptr(final, vector.as_pointer()), align=1)
+
+    return types.void(*[types.int64] * 6), generate
+
+
+@_kernel(["(int64, int64[::1], int64[::1], uint32[:, :, ::1], uint32[::1], uint32[::1], uint32[:, ::1])"])
+def _run(heap: int, starts: I64, lengths: I64, moves: U32, initial: U32, lanes: U32, finals: U32) -> None:
+    n_words = initial.size
+    table, start, final = (
+        np.int64(moves.ctypes.data),
+        np.int64(initial.ctypes.data),
+        np.int64(lanes.ctypes.data),
+    )
+    for i in range(starts.size):
+        begin, end = heap + starts[i], heap + starts[i] + lengths[i]
+        if n_words == 1:
+            state = np.uint64(initial[0])
+            for at in range(begin, end):
+                byte = _byte(at)
+                state = (state << _ONE) & np.uint64(moves[byte, 0, 0]) | state & np.uint64(moves[byte, 1, 0])
+            finals[0, i] = state
+            continue
+        for first in range(0, n_words, 16):
+            _run16(begin, end, table + 4 * first, 4 * n_words, start + 4 * first, final)
+            for word in range(first, min(first + 16, finals.shape[0])):
+                finals[np.uint64(word), i] = lanes[np.uint64(word - first)]
+
+
+def run_automata(heap: U8, starts: I64, lengths: I64, moves: U32, initial: U32) -> U32:
+    """Run bit-parallel automata over strings; see `query_sets.run_automata`."""
+    finals = np.empty((len(initial), len(starts)), np.uint32)
+    if len(initial) > 1:
+        padding = -len(initial) % 16
+        moves, initial = np.pad(moves, ((0, 0), (0, 0), (0, padding))), np.pad(initial, (0, padding))
+    heap = np.ascontiguousarray(heap)
+    _run(heap.ctypes.data, starts, lengths, moves, initial, np.empty(16, np.uint32), finals)
+    return finals

@@ -39,15 +39,15 @@ def test_programs_select_exactly_the_matching_rows(kernel_set, n_rows):
         if depth and rng.random() < 0.7:
             codes, masks = zip(*(program(depth - 1) for _ in range(3)), strict=True)
             if rng.random() < 0.4:
-                return sum(codes[:2], []), masks[0] & masks[1]
+                return codes[0] + codes[1], masks[0] & masks[1]
             body = [each for code in codes for each in [(0, 0, 0, comparing.OR_NEXT), *code]][1:]
             return [(0, 0, 0, comparing.OR_BEGIN), *body, (0, 0, 0, comparing.OR_END)], np.any(masks, axis=0)
         index, kind = rng.integers(len(columns)), rng.integers(comparing.INSIDE, comparing.OR_BEGIN)
         low, high = _interval(rng, keys[index])
         mask = (keys[index] >= low) & (keys[index] <= high)
         if kind == comparing.HAS_BIT:
-            index, low = 4, rng.integers(32)
-            mask = (keys[index] - 5) >> low & 1 == 1
+            index, low, high = 4, rng.integers(32), rng.integers(2)
+            mask = (keys[index] - 5) >> low & 1 != high
         known = valid[index]
         mask = {comparing.OUTSIDE: ~mask, comparing.IS_NULL: ~known, comparing.NOT_NULL: known}.get(
             kind, mask
@@ -55,7 +55,7 @@ def test_programs_select_exactly_the_matching_rows(kernel_set, n_rows):
         return [(index, low, high, kind)], mask
 
     codes, expected = zip(*(program(3) for _ in range(80)), strict=True)
-    starts, table = np.cumsum([0, *map(len, codes)]), np.array(sum(codes, []))
+    starts, table = np.cumsum([0, *map(len, codes)]), np.concatenate(codes)
     for visible in (None, rng.random((1, n_rows)) < 0.5, rng.random((80, n_rows)) < 0.9):
         among = None if visible is None else np.concatenate([packed(each) for each in visible])
         found, counts = kernels.selected(select)(columns, n_rows, starts, table, np.arange(80), among)

@@ -36,8 +36,8 @@ from crescando.engine.scan.match import (
     sampling,
 )
 from crescando.engine.scan.match import matcher as match
-from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.read import collector, leading, rowset, totals, whole_blocks
+from crescando.engine.scan.read import paging as cutting
 from crescando.engine.scan.write import coalescing as streaks
 from crescando.engine.scan.write import replay as order
 from crescando.engine.storage import segment_set as holding

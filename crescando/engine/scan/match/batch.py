@@ -126,12 +126,12 @@ class BatchMatcher:
             if not is_futile and self._beats_indexes(index, choice.cost) and self._sets.add(group, choice):
                 self._undecided[index] = choice.undecided
                 return
-        if not fits_table or plan.computed or len(plan.accesses) > len(plan.comparisons):
-            if not fits_table or self._matcher(index).path not in plan.comparisons:
-                self._matcher(index)
-                if not plan.conjuncts and plan.condenses:
-                    self.whole.append(index)
-                return
+        has_other_paths = plan.computed or len(plan.accesses) > len(plan.comparisons)
+        if not fits_table or (has_other_paths and self._matcher(index).path not in plan.comparisons):
+            self._matcher(index)
+            if not plan.conjuncts and plan.condenses:
+                self.whole.append(index)
+            return
         self._matchers.pop(index, None)
         self._tabled.append(group)
 

@@ -113,7 +113,7 @@ class Comparisons:
         return n_sweeps / SWEEPS_PER_PROBE + float(self._shares[chosen].sum())
 
     def frequent(self) -> I64:
-        """Return the operations that should match at least `BITMAP_ROWS_MIN` rows and that no index serves."""
+        """Return the operations that should match at least `BITMAP_ROWS_MIN` rows and have no index."""
         if self._is_selective.all():
             return self._operations[:0]
         shares = np.multiply.reduceat(self._sampled / self._n_sampled, self._starts[self._operations])

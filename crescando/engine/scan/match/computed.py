@@ -20,6 +20,7 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
 from crescando.engine.expressions.frame import Frame, Source
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.values import as_integers
 from crescando.engine.plan import Computed
 from crescando.engine.scan.match.index import PIECE_PAIRS, Index, IntervalIndex, Pairs, PointIndex
 from crescando.engine.scan.match.join import bounds_of, value_keys
@@ -106,7 +107,7 @@ def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
     number = np.zeros(len(operations), np.int64)
     for parameter in parameters:
         value = constants.scalar(parameter).take(operations)
-        keys = value.data.astype(np.int64) if value.type.is_textual else value.keys()
+        keys = as_integers(value.data)  # The two zeros can give different results.
         if value.valid is not None:
             keys = np.where(value.valid, keys, 0)
             number = 2 * number + value.valid

@@ -15,10 +15,12 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame, Gathering, Source, taken
 from crescando.engine.expressions.fused import Evaluator
+from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels import reducing
 from crescando.engine.kernels.comparing import Encoded
 from crescando.engine.kernels.plain import I32, I64
+from crescando.engine.kernels.query_sets import U32
 from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_value
 from crescando.engine.scan.match.domains import Domain
 from crescando.engine.statement.shape import Term
@@ -63,6 +65,7 @@ class Shared(Gathering):
         self.source, self.n_rows = source, source.n_rows
         self._terms = terms
         self._values: dict[int, Value] = {}
+        self.finals: dict[Automata, tuple[U32, Value]] = {}
 
     def column(self, column_id: int) -> Value:
         """Return a stored column, or a shared term, which is evaluated once."""
@@ -152,6 +155,24 @@ class Truth:
             value = Value(value.type, ~value.data, value.valid, value.error)
         bits = np.packbits(matches(value, source.n_rows)[0], bitorder="little")
         return (bits, 0, 1, bits, 0), _failing(value)
+
+
+@dataclass(frozen=True, slots=True, eq=False)
+class Patterns:
+    """One word of the final states of LIKE automata on a string term; it is NULL where the string is."""
+
+    bound: Bound
+    automata: Automata
+    word: int
+
+    def load(self, source: Shared) -> Loaded:
+        """See `Operand.load`."""
+        if self.automata not in source.finals:
+            value = self.bound.on(source)
+            source.finals = {self.automata: (self.automata.run(value.strings(), value.data), value)}
+        finals, value = source.finals[self.automata]
+        valid = None if value.valid is None else np.packbits(value.valid, bitorder="little")
+        return (finals[self.word].view(np.int32), 0, 1, valid, 0), _failing(value)
 
 
 @dataclass(frozen=True, slots=True, eq=False)

@@ -19,15 +19,16 @@ from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import matches
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.in_list import list_keys
+from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels import comparing
 from crescando.engine.kernels.comparing import HAS_BIT, INSIDE, IS_NULL, NOT_NULL, OUTSIDE
 from crescando.engine.plan import comparison_of, n_nodes
-from crescando.engine.scan.match import operands
+from crescando.engine.scan.match import bitmaps, operands
 from crescando.engine.scan.match.computed import variants
 from crescando.engine.scan.match.domains import Domain, listed_domain
 from crescando.engine.scan.match.join import bounds_of
-from crescando.engine.scan.match.operands import Bound, Lookup, Operand, Shared, Stored
+from crescando.engine.scan.match.operands import Bound, Lookup, Operand, Patterns, Shared, Stored
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import Table
 from crescando.engine.validate import columns_of, parameters_in
@@ -47,6 +48,9 @@ TABLE_BYTES_MAX = 32 << 20
 TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
 """Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
 
+PATTERN_COST = 25.0
+"""Running automata for up to some dozens of patterns over one string."""
+
 _CALL_COST = 40_000.0
 """Evaluating a term at all, in nanoseconds."""
 
@@ -61,6 +65,15 @@ class Step(NamedTuple):
 
     cost: float
     emit: Callable[[], Code | None]
+
+
+class _Like(NamedTuple):
+    subject: Term
+    patterns: list[str]
+    ignore_case: bool
+
+    def automata(self, start: int, stop: int) -> Automata:
+        return Automata(self.patterns[start:stop], ignore_case=self.ignore_case)
 
 
 class Registry:
@@ -251,17 +264,14 @@ class Compiler:
         return [self._instruction(slots, HAS_BIT, bits), self._instruction(stored, NOT_NULL)]
 
     def _evaluated_sets(self, domain: Domain, term: Term, is_negated: bool) -> Code | None:
-        shared: list[Bound] = []
-        hoisted, source = self._hoisted(term, shared), Shared(domain, shared)
         stored = self._registry.slot(Stored(domain.column_id))
         test, passes_null = self._instruction(stored, INSIDE), np.zeros(self._n, np.bool_)
-        for some in self._variants(term):
-            value = self._bound(hoisted, int(some[0])).on(source)
+        for some, value in self._on_domain(domain, term):
             if value.error is not None and value.error.any():
                 return None
-            if is_negated:
-                value = Value(value.type, ~value.data, value.valid)
-            passing = matches(value, domain.n_rows)[0]
+            passing = matches(
+                Value(value.type, ~value.data, value.valid) if is_negated else value, domain.n_rows
+            )[0]
             passes_null[some], found = passing[-1], passing[:-1].nonzero()[0]
             if len(found) and found[-1] - found[0] >= len(found):
                 slot, bit = self._registry.add_set(
@@ -275,12 +285,53 @@ class Compiler:
             return code
         return self._union([code, [self._instruction(stored, np.where(passes_null, IS_NULL, INSIDE))]])
 
+    def _on_domain(self, domain: Domain, term: Term) -> Iterator[tuple[I64, Value]]:
+        """Yield the operations with equal constants in a predicate, and its value for them."""
+        shared: list[Bound] = []
+        hoisted, source = self._hoisted(term, shared), Shared(domain, shared)
+        like = self._like(term)
+        if like is None:
+            for some in self._variants(term):
+                yield some, self._bound(hoisted, int(some[0])).on(source)
+            return
+        strings = self._bound(like.subject, 0).on(domain)
+        for start in range(0, self._n, operands.SETS_PER_TABLE):
+            automata = like.automata(start, start + operands.SETS_PER_TABLE)
+            finals = automata.run(strings.strings(), strings.data)
+            for index in range(len(automata.words)):
+                found = automata.matches(finals, index)
+                yield np.array([start + index]), Value(term.type, found, strings.valid, strings.error)
+
+    def _like(self, term: Term) -> _Like | None:
+        """Recognize a LIKE of a string that all operations share, with patterns that automata can match."""
+        match term:
+            case Apply("like" | "ilike" as op, (subject, Parameter() as given)) if (
+                len(self._variants(subject)) == 1
+            ):
+                patterns, ignore_case = self._constants.items(given.index), op == "ilike"
+                if all(each is not None and Automata.fit(each, ignore_case=ignore_case) for each in patterns):
+                    return _Like(subject, patterns, ignore_case)
+        return None
+
     # Terms that are evaluated on every row.
+
+    def _patterns(self, like: _Like, is_negated: bool) -> Code:
+        slots, bits, subject = list[int](), list[int](), self._bound(like.subject, 0)
+        for start in range(0, self._n, bitmaps.OPERATIONS_MAX):
+            automata = like.automata(start, start + bitmaps.OPERATIONS_MAX)
+            slots += [
+                self._registry.slot(Patterns(subject, automata, x), (automata, x)) for x in automata.words
+            ]
+            bits += automata.bits
+        return [self._instruction(slots, HAS_BIT, bits, int(is_negated)), self._instruction(slots, NOT_NULL)]
 
     def _computed(self, term: Term, is_negated: bool) -> Iterator[Step]:
         """Yield comparisons of constants with an expression that several operations may share."""
         if (linear := self._linear(term, is_negated)) is not None:
             yield linear
+        if (like := self._like(term)) is not None:
+            cost = self._row_cost(like.subject) + PATTERN_COST * (1 + self._n / 64)
+            yield Step(cost, partial(self._patterns, like, is_negated))
         found = _compared(term)
         if found is None or found[0].type.is_textual or not isinstance(left := found[0], Apply):
             return
@@ -362,6 +413,9 @@ class Compiler:
 
     def _evaluation_cost(self, term: Term, n_rows: int) -> float:
         """Estimate the nanoseconds to evaluate a term on some rows for every operation."""
+        if (like := self._like(term)) is not None and n_rows < self._table.n_stored:
+            each = n_rows * (NODE_COST + PATTERN_COST / operands.SETS_PER_TABLE) + _CALL_COST
+            return n_rows * (self._row_cost(like.subject, n_rows) + PATTERN_COST) + self._n * each
         shared: list[Bound] = []
         own = self._row_cost(self._hoisted(term, shared), n_rows)
         once = sum(self._row_cost(each.term, n_rows) for each in shared)

@@ -39,8 +39,14 @@ _OPERAND_BYTES_MAX = 16 << 20
 """Blocks are made smaller if the derived operands of one kernel call would exceed this."""
 
 
-_EVALUATED = (operands.Computed, operands.Truth)
-_BYTES: dict[type, float] = {operands.Lookup: 4, operands.Sum: 4, operands.Computed: 8, operands.Truth: 1 / 8}
+_EVALUATED = (operands.Computed, operands.Truth, operands.Patterns)
+_BYTES: dict[type, float] = {
+    operands.Lookup: 4,
+    operands.Patterns: 4,
+    operands.Sum: 4,
+    operands.Computed: 8,
+    operands.Truth: 1 / 8,
+}
 """What derived operands take per row."""
 
 

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
 from dataclasses import replace
-from functools import partial
+from functools import cached_property, partial
 
 import numpy as np
 
@@ -57,13 +57,16 @@ VALUES_MAX = 1 << 21
 PAIRS_MIN = 1_024
 """Fewer pairs do not repay the calls of `Totals` or of pruning."""
 
-SHARED_MATCHES_MIN = (0.5, 1 / 128)
+SHARED_MATCHES_MIN = (1.0, 1 / 96)
 """Reads share the work on a whole block if they match a row this often: in all, plus for each read."""
 
 DENSE_SHARE_MIN = 1 / 8
 """A read that matches this share of a block may aggregate it in place."""
 
 _FEW_READS = 4
+
+_CACHED_PAIRS = 1 << 16
+"""Pairs are aggregated in pieces whose intermediate arrays stay in the cache."""
 
 _NONE: frozenset[int] = frozenset()
 
@@ -124,6 +127,7 @@ class Reader:
     def add(self, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
         """Add pairs that are in scope and whose predicate is TRUE or an ERROR."""
         step = max(VALUES_MAX // max(len(self._terms) - len(self._late), 1), 1)
+        step = step if self._grouping is None else min(step, _CACHED_PAIRS)
         for start in range(0, len(rows), step):
             some = slice(start, start + step)
             self._add(source, rows[some], operations[some], None if errors is None else errors[some])
@@ -162,7 +166,7 @@ class Reader:
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
         """Compute the outputs once for every row, and consume matches together; return those that remain."""
-        if not self._has_shared_outputs():
+        if not self._has_shared_outputs:
             return found
         frame = Frame(block, self._group.constants, None, 0, self._evaluator)
         values = [
@@ -183,6 +187,7 @@ class Reader:
         is_added = self._open_totals().add_bitmaps(found, block.n_rows, keys, values[n_keys:])
         return found.pick(np.zeros(0, np.int64)) if is_added else found
 
+    @cached_property
     def _has_shared_outputs(self) -> bool:
         """Whether the outputs are the same for all reads, and safe to compute on rows that none matches."""
         terms = tuple(term for term in self._terms if isinstance(term, Apply | Parameter))
@@ -258,7 +263,8 @@ class Reader:
             answers.drop(crowded)
 
     def _frame(self, source: Source, rows: I64, operations: I64) -> Frame:
-        return Frame(source, self._group.constants, rows, operations, self._evaluator)
+        is_shared = len(rows) >= PAIRS_MIN and self._has_shared_outputs
+        return Frame(source, self._group.constants, rows, 0 if is_shared else operations, self._evaluator)
 
     def _group_rows(self, grouping: Grouping, operations: I64, values: list[Value | None]) -> None:
         n_keys = len(self._group.plan.shape.group_by)

@@ -18,8 +18,9 @@ from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
 from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.values import Value, concatenate, one_zero
-from crescando.engine.kernels.query_sets import NO_MINIMUM, number_keys, reduce_rows
+from crescando.engine.kernels.query_sets import NO_MINIMUM, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
+from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.shape import Aggregate
 
 SLOTS_MAX = 1 << 19
@@ -34,43 +35,6 @@ _ROWS, _NULLS, _MINIMUM = -1, -2, -3
 
 Field = tuple[int, int]
 """An aggregate's index, and `_NULLS`, `_MINIMUM` or a limb of its sum; ``(0, _ROWS)`` counts the rows."""
-
-
-class Numbering:
-    """Gives consecutive numbers to the distinct combinations of an earlier number and a value."""
-
-    def __init__(self) -> None:
-        self.size = 0
-        self._table = np.full((1 << 10, 2), -1)
-
-    def number(self, parents: I64, value: Value) -> tuple[I64, I64]:
-        """Return the number of each row, and the rows at which new numbers first occur."""
-        keys = value.data.astype(np.int64) if value.pool is not None else order_keys(value.data)
-        if value.valid is not None and not value.valid.all():
-            keys, parents = keys * value.valid, parents | (~value.valid).astype(np.int64) << 30
-        keys, parents = (np.require(each, np.int64, ("C", "W")) for each in (keys, parents))
-        numbers, found, start = np.empty(len(keys), np.int64), [], 0
-        while True:
-            # Few collisions mean few mispredicted branches, which matters while the table fits the cache.
-            firsts = np.empty(
-                len(self._table) // (8 if len(self._table) < 1 << 15 else 2) - self.size, np.int64
-            )
-            n_done, n_new = kernels.selected(number_keys)(
-                self._table, self.size, parents[start:], keys[start:], numbers[start:], firsts
-            )
-            found.append(firsts[:n_new] + start)
-            self.size, start = self.size + n_new, start + n_done
-            if start == len(keys):
-                return numbers, np.concatenate(found)
-            self._grow()
-
-    def _grow(self) -> None:
-        used = self._table[self._table[:, 1] >= 0]
-        parents, keys, scratch = np.empty((3, self.size), np.int64)
-        places = used[:, 1] & 0xFFFF_FFFF
-        parents[places], keys[places] = used[:, 1] >> 32, used[:, 0]
-        self._table = np.full((4 * len(self._table), 2), -1)
-        kernels.selected(number_keys)(self._table, 0, parents, keys, scratch, scratch.copy())
 
 
 class Totals:
@@ -91,23 +55,30 @@ class Totals:
 
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
         """Add pairs; see `Grouping.add`."""
-        fields, others = self._split(values)
+        # With few slots, the kernel for exact float sums is faster than splitting them into fields.
+        few_slots = max(self._n_slots, self._n_operations) * 16 <= len(operations)
+        fields, others = self._split(values, splits_floats=not few_slots)
         slots = self._slots(operations, keys, values)
-        self._merge((0, _ROWS), slots, 1)
+        starts = None if keys else _runs(slots)
+        if any(each.function != "count_distinct" for each in self._aggregates):
+            fields[0, _ROWS] = np.broadcast_to(np.int64(1), len(slots))
         for field, numbers in fields.items():
-            self._merge(field, slots, numbers)
+            if starts is None:
+                self._merge(field, slots, numbers)
+            else:
+                self._merge(field, slots[starts], _merger(field).reduceat(numbers, starts))
         self._add_others(slots, others)
 
     def add_bitmaps(
         self, found: Bitmaps, n_rows: int, keys: Sequence[Value], values: Sequence[Value | None]
     ) -> bool:
         """Add the matches in a block, given the values of all its rows; return False if pairs are cheaper."""
-        fields, others = self._split(values)
+        fields, others = self._split(values, splits_floats=True)
         if any(self._aggregates[index].function in ("sum", "avg") for index in others):
             return False
         cells, firsts = np.zeros(n_rows, np.int64), np.zeros(1, np.int64)
         for key in (*keys, *others.values()):
-            cells, firsts = Numbering().number(cells, key)
+            cells, firsts = Numbering().number(cells, len(firsts), key)
         n_cells = len(firsts) * len(found.counts)
         if n_cells * (len(fields) + 1) > CELLS_MAX or 2 * n_cells > found.counts.sum():
             return False
@@ -120,11 +91,13 @@ class Totals:
         self._add_others(slots, {index: value.take(rows) for index, value in others.items()})
         return True
 
-    def _split(self, values: Sequence[Value | None]) -> tuple[dict[Field, I64], dict[int, Value]]:
+    def _split(
+        self, values: Sequence[Value | None], *, splits_floats: bool
+    ) -> tuple[dict[Field, I64], dict[int, Value]]:
         """Return the fields of the aggregates' arguments, and the arguments that have none."""
         fields, others = dict[Field, I64](), dict[int, Value]()
         for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
-            found = {} if value is None else _fields(aggregate.function, value)
+            found = {} if value is None else _fields(aggregate.function, value, splits_floats)
             if found is not None:
                 fields |= {(index, kind): numbers for kind, numbers in found.items()}
             elif value is not None:
@@ -140,16 +113,17 @@ class Totals:
         if not keys:
             self._n_slots = self._n_operations
             return operations
-        slots = firsts = operations
+        slots, firsts, n_slots = operations, operations, self._n_operations
         for numbering, key in zip(self._numberings, keys, strict=True):
-            slots, firsts = numbering.number(slots, key)
+            slots, firsts = numbering.number(slots, n_slots, key)
+            n_slots = numbering.size
         if len(firsts):
             self._groups.append((operations[firsts], [one_zero(key.take(firsts)) for key in keys]))
             self._n_slots += len(firsts)
         return slots
 
-    def _merge(self, field: Field, slots: I64, numbers: I64 | int) -> None:
-        (np.minimum if field[1] == _MINIMUM else np.add).at(self._field(field), slots, numbers)
+    def _merge(self, field: Field, slots: I64, numbers: I64) -> None:
+        _merger(field).at(self._field(field), slots, numbers)
 
     def _field(self, field: Field) -> I64:
         totals = self._fields.get(field)
@@ -165,9 +139,10 @@ class Totals:
         for index, value in others.items():
             if self._aggregates[index].function in ("sum", "avg"):
                 self._accumulators[index].add(slots, self._n_slots, value)
-                self._merge((index, _NULLS), slots, 1)  # The accumulator has counted these rows itself.
+                # The accumulator has counted these rows itself.
+                self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
                 continue
-            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, value)
+            _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
             self._accumulators[index].add(slots[firsts], self._n_slots, value.take(firsts))
 
     def flush(self) -> None:
@@ -202,9 +177,21 @@ class Totals:
                 accumulator.add_digits(self._field((owner, limb)), limb)
 
 
-def _fields(function: str, value: Value) -> dict[int, I64] | None:
+def _merger(field: Field) -> np.ufunc:
+    return np.minimum if field[1] == _MINIMUM else np.add
+
+
+def _runs(slots: I64) -> I64 | None:
+    """Return where each run of equal slots begins, if the runs are long."""
+    changes = slots[1:] != slots[:-1]
+    return np.append(0, changes.nonzero()[0] + 1) if 16 * np.count_nonzero(changes) < len(slots) else None
+
+
+def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, I64] | None:
     """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
     if function == "count_distinct" or (value.type.is_textual and function != "count"):
+        return None
+    if function in ("sum", "avg") and value.type.is_float and not splits_floats:
         return None
     valid = None if value.valid is None or value.valid.all() else value.valid
     fields = {} if valid is None else {_NULLS: (~valid).astype(np.int64)}

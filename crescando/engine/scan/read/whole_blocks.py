@@ -165,6 +165,8 @@ def _aggregate(grouping: Grouping, shape: Shape, block: Block, operations: I64, 
     terms = (*shape.group_by, *(each.term for each in shape.aggregates))
     if not all(term is None or isinstance(term, ColumnRef) for term in terms):
         return False
+    if any(each.function == "count_distinct" for each in shape.aggregates):
+        return False
     if grouping.counts is not None:
         grouping.counts[operations] += block.n_rows if visible is None else np.count_nonzero(visible)
         return True

@@ -12,7 +12,7 @@ from crescando.engine.expressions.grouping import merge_groups
 from crescando.engine.kv.engine import KvEngine
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.match import batch, bitmaps, comparisons, domains, operands, programs, query_sets
-from crescando.engine.scan.read import collector, leading, totals
+from crescando.engine.scan.read import collector, leading, numbering, totals
 from crescando.engine.statement.shape import Aggregate, Kind, Projection, Shape, Sort
 from crescando.errors import ReadFailedError
 from crescando.schema import DataType
@@ -60,7 +60,9 @@ class Statements:
             case 4 | 5:
                 return apply("in", col(name), self.given(*VALUES[name], many=True))
             case 6:
-                return apply("like", word, self.given(STRING, ["%1%", "N_x", "%", "a", "N2%", "%é"]))
+                return apply(
+                    rng.choice(["like", "ilike"]), word, self.given(STRING, ["%1%", "n_x", "%", "_", "N2%"])
+                )
             case 7:
                 return apply(op, apply("lower", word), self.given(STRING, ["n1x", "n30x", "b", "zz"]))
             case 8:
@@ -191,6 +193,8 @@ def scale_down(monkeypatch, seed):
         (comparisons, "BITMAP_ROWS_MIN", [0]),
         (domains, "ROWS_PER_VALUE", [1]),
         (programs, "_CALL_COST", [0.0, 4e4]),
+        (programs, "PATTERN_COST", [0.0, 25.0]),
+        (numbering, "CELLS_MAX", [0, 200, 1 << 22]),
         (programs, "LIST_MAX", [0, 32]),
         (programs, "LOOKUP_COST", [0.0, 0.7]),
         (operands, "SETS_PER_TABLE", [3, 32]),
@@ -222,7 +226,14 @@ def _count_calls(monkeypatch, calls, owner, name):
 
 def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     calls = Counter()
-    for kind in (operands.Stored, operands.Lookup, operands.Computed, operands.Truth, operands.Sum):
+    for kind in (
+        operands.Stored,
+        operands.Lookup,
+        operands.Computed,
+        operands.Truth,
+        operands.Sum,
+        operands.Patterns,
+    ):
         _count_calls(monkeypatch, calls, kind, "load")
     for owner, name in (
         (query_sets, "Doubtful"),
@@ -233,7 +244,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
         (leading, "leading_rows"),
     ):
         _count_calls(monkeypatch, calls, owner, name)
-    for seed in range(8):
+    for seed in range(40):
         scale_down(monkeypatch, seed)
         compare_with_reference(seed)
         if all(calls.values()):
@@ -246,7 +257,7 @@ def test_the_random_statements_reach_every_operand_and_reader(monkeypatch):
     [
         (operands, "_failing", lambda value: None),
         (programs, "IS_NULL", programs.NOT_NULL),
-        (totals.Totals, "_add_others", lambda self, slots, others: None),
+        (totals, "_magnitude", lambda numbers: 0),
         (leading, "_bounds", lambda minima, limits: minima.min(axis=1)),
     ],
 )

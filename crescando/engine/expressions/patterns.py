@@ -1,0 +1,142 @@
+"""LIKE patterns as matchers that never backtrack, so that no pattern is slow."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Callable, Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine import kernels
+from crescando.engine.columns.dictionary import Pool
+from crescando.engine.kernels.query_sets import U32, run_automata
+
+STRING_BYTES_MAX = 1_024
+"""The longest string for automata; the NumPy kernel makes one pass for each byte."""
+
+_WORD_BITS = 32
+_CONTINUATION = slice(0x80, 0xC0)
+
+_FOLDING_BYTES = [0xC4, 0xC5, 0xE2]
+"""The first bytes of the four non-ASCII letters that equal ASCII ones if case is ignored."""
+
+
+def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -> Callable[[str], bool]:
+    """Compile a LIKE pattern to a matcher whose time is bounded by length times pattern.
+
+    The pieces between ``%`` are found left to right, each at its first place;
+    that is right because each takes the least it can.
+
+    Raises
+    ------
+    ValueError
+        If `escape` is longer than one character, or the pattern ends with it.
+    """
+    if len(escape) > 1:
+        raise ValueError("the escape string must be empty or one character")
+    pieces: list[list[str]] = [[]]
+    characters = iter(pattern)
+    for character in characters:
+        if character == escape:
+            literal = next(characters, None)
+            if literal is None:
+                raise ValueError("the pattern ends with the escape character")
+            pieces[-1].append(re.escape(literal))
+        elif character == "%":
+            pieces.append([])
+        else:
+            pieces[-1].append("." if character == "_" else re.escape(character))
+
+    def compiled(piece: list[str]) -> re.Pattern[str]:
+        # A piece has a fixed length, so that a search is linear in the string.
+        return re.compile("".join(piece), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
+
+    if len(pieces) == 1:
+        whole = compiled(pieces[0])
+        return lambda text: whole.fullmatch(text) is not None
+    first, last = compiled(pieces[0]), compiled(pieces[-1])
+    middle = [compiled(piece) for piece in pieces[1:-1] if piece]
+    n_first, n_last = len(pieces[0]), len(pieces[-1])
+
+    def matches(text: str) -> bool:
+        end = len(text) - n_last
+        if end < n_first or first.match(text) is None or last.match(text, end) is None:
+            return False
+        at = n_first
+        for piece in middle:
+            found = piece.search(text, at, end)
+            if found is None:
+                return False
+            at = found.end()
+        return True
+
+    return matches
+
+
+class Automata:
+    """Patterns without escapes that `fit`, matched together in one pass over UTF-8 bytes (Shift-And).
+
+    A pattern has one bit for its start and one for each literal byte or ``_``. A string matches pattern i if
+    bit ``bits[i]`` of word ``words[i]`` is set at its end.
+    """
+
+    def __init__(self, patterns: Sequence[str], *, ignore_case: bool = False) -> None:
+        self._patterns, self._ignore_case = patterns, ignore_case
+        self.words: list[int] = []
+        self.bits: list[int] = []
+        # With case ignored, bits 0 and 1 of the first word detect strings that need Unicode's rules.
+        word, bit = 0, 2 * ignore_case
+        moves, initial = np.zeros((256, 2, len(patterns) + 1), np.uint32), [int(ignore_case)]
+        if ignore_case:
+            moves[_FOLDING_BYTES, 0, 0], moves[:, 1, 0] = 2, 3
+        for pattern in patterns:
+            encoded = pattern.encode()
+            if bit + len(encoded) - encoded.count(b"%") >= _WORD_BITS:
+                word, bit = word + 1, 0
+                initial.append(0)
+            initial[word] |= 1 << bit
+            enters, stays = moves[:, 0, word], moves[:, 1, word]
+            for byte in encoded:
+                if byte == ord("%"):
+                    stays |= 1 << bit
+                    continue
+                bit += 1
+                if byte == ord("_"):
+                    enters |= 1 << bit
+                    enters[_CONTINUATION] ^= 1 << bit
+                    stays[_CONTINUATION] |= 1 << bit
+                else:
+                    enters[byte] |= 1 << bit
+                    if ignore_case and chr(byte).isalpha():
+                        enters[byte ^ 0x20] |= 1 << bit
+            self.words.append(word)
+            self.bits.append(bit)
+            bit += 1
+        self._moves, self._initial = moves[:, :, : word + 1].copy(), np.array(initial, np.uint32)
+
+    @staticmethod
+    def fit(pattern: str, *, ignore_case: bool = False) -> bool:
+        """Whether a pattern can be part of automata."""
+        if len(pattern) > 2 * _WORD_BITS or (ignore_case and not pattern.isascii()):
+            return False
+        return len(pattern.encode()) - pattern.count("%") < _WORD_BITS
+
+    def run(self, pool: Pool, codes: NDArray[Any]) -> U32:
+        """Return the final words for some strings; shape (n_words, len(codes))."""
+        if len(pool) < len(codes) // 2:
+            return self.run(pool, np.arange(len(pool))).take(codes, axis=1)
+        heap, starts, lengths = pool.slices(codes)
+        finals = kernels.selected(run_automata)(heap, starts, lengths, self._moves, self._initial)
+        if self._ignore_case and len(special := (finals[0] & 2).nonzero()[0]):
+            strings, finals[:, special] = pool.decode(codes[special]), 0
+            for pattern, word, bit in zip(self._patterns, self.words, self.bits, strict=True):
+                found = np.fromiter(map(like_matcher(pattern, ignore_case=True), strings), np.uint32)
+                finals[word, special] |= found << np.uint32(bit)
+        return finals
+
+    def matches(self, finals: U32, index: int) -> NDArray[np.bool_]:
+        """Return which strings match one pattern, given the result of `run`."""
+        found: NDArray[np.bool_] = finals[self.words[index]] & np.uint32(1 << self.bits[index]) != 0
+        return found

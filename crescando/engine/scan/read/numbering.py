@@ -1,0 +1,109 @@
+"""Number the distinct combinations of keys as they occur, one key column after another."""
+
+from __future__ import annotations
+
+import numpy as np
+
+from crescando.engine import kernels
+from crescando.engine.columns.sort_keys import I64, order_keys
+from crescando.engine.expressions.values import Value
+from crescando.engine.kernels.plain import I32
+from crescando.engine.kernels.query_sets import number_cells, number_keys
+
+CELLS_MAX = 1 << 22
+"""Combinations are looked up directly while this many cells, or `CELLS_PER_ROW`, cover their range."""
+
+CELLS_PER_ROW = 32
+
+_NULL = 1 << 30
+"""Marks the parent of a NULL in the hash table."""
+
+
+class Numbering:
+    """Gives consecutive numbers to the distinct combinations of a *parent* number and a value."""
+
+    def __init__(self) -> None:
+        self.size = self._n_rows = 0
+        self._known: list[tuple[I64, I64]] = []
+        """The parents and keys by number, from which either table is rebuilt."""
+        self._cells: I32 = np.zeros(0, np.int32)
+        self._low, self._high, self._n_parents = 0, -1, 0
+        self._table: I64 | None = None
+
+    def number(self, parents: I64, n_parents: int, value: Value) -> tuple[I64, I64]:
+        """Return the number of each row, and the rows at which new numbers first occur."""
+        data = value.data if value.data.dtype.kind in "iu" else order_keys(value.data)
+        parents, self._n_rows = np.require(parents, np.int64, ("C", "W")), self._n_rows + len(data)
+        nulls = None if value.valid is None or value.valid.all() else (~value.valid).nonzero()[0]
+        keys = np.require(data, np.int64, ("C", "W")) if nulls is None else data.astype(np.int64)
+        if self._table is None and len(keys):
+            self._cover(n_parents, int(data.min()), int(data.max()))
+        if self._table is None:
+            if nulls is not None:
+                keys[nulls] = self._low - 1
+            numbers, firsts = self._look_up(parents, keys)
+        else:
+            numbers, firsts = self._hash(*_marked(parents, keys, nulls))
+        if len(firsts):
+            new_nulls = None if value.valid is None else (~value.valid[firsts]).nonzero()[0]
+            self._known.append(_marked(parents[firsts], keys[firsts], new_nulls))
+        return numbers, firsts
+
+    def _cover(self, n_parents: int, low: int, high: int) -> None:
+        """Extend the cells to some more parents and keys, or change to a hash table."""
+        if self._n_parents:
+            if n_parents <= self._n_parents and self._low <= low and high <= self._high:
+                return
+            # Leave room, so that few extensions are needed.
+            room = (self._high - self._low) // 2
+            low = self._low if low >= self._low else low - room
+            high = self._high if high <= self._high else high + room
+            n_parents = self._n_parents if n_parents <= self._n_parents else n_parents + n_parents // 2
+        n_cells = n_parents * (high - low + 2)
+        if n_cells > min(CELLS_MAX, CELLS_PER_ROW * self._n_rows) or max(high, -low) >= 1 << 62:
+            self._cells = self._cells[:0].copy()
+            self._rehash(max(1 << 10, 1 << (8 * self.size).bit_length()))
+            return
+        self._low, self._high, self._n_parents = low, high, n_parents
+        self._cells, self.size = np.full(n_cells, -1, np.int32), 0
+        for parents, keys in self._known:
+            self._look_up(parents & ~_NULL, np.where(parents & _NULL, low - 1, keys))
+
+    def _look_up(self, parents: I64, keys: I64) -> tuple[I64, I64]:
+        numbers, firsts = np.empty(len(keys), np.int64), np.empty(min(len(keys), len(self._cells)), np.int64)
+        span, low = self._high - self._low + 2, self._low - 1
+        n_new = kernels.selected(number_cells)(
+            self._cells, self.size, span, low, parents, keys, numbers, firsts
+        )
+        self.size += n_new
+        return numbers, firsts[:n_new].copy()
+
+    def _hash(self, parents: I64, keys: I64) -> tuple[I64, I64]:
+        numbers, found, start = np.empty(len(keys), np.int64), list[I64](), 0
+        while self._table is not None:
+            # Few collisions mean few mispredicted branches, which matters while the table fits the cache.
+            size = len(self._table)
+            firsts = np.empty(size // (8 if size < 1 << 15 else 2) - self.size, np.int64)
+            n_done, n_new = kernels.selected(number_keys)(
+                self._table, self.size, parents[start:], keys[start:], numbers[start:], firsts
+            )
+            found.append(firsts[:n_new] + start)
+            self.size, start = self.size + n_new, start + n_done
+            if start == len(keys):
+                break
+            self._rehash(4 * size, [(parents[each], keys[each]) for each in found])
+        return numbers, np.concatenate(found)
+
+    def _rehash(self, size: int, recent: list[tuple[I64, I64]] | None = None) -> None:
+        self._table, self.size = np.full((size, 2), -1), 0
+        for parents, keys in (*self._known, *(recent or ())):
+            self._hash(parents, keys)
+
+
+def _marked(parents: I64, keys: I64, nulls: I64 | None) -> tuple[I64, I64]:
+    """Give all NULLs of a parent one form; `keys` is changed."""
+    if nulls is not None:
+        parents = parents.copy()
+        parents[nulls] |= _NULL
+        keys[nulls] = 0
+    return parents, keys
