@@ -117,7 +117,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.placing": ("engine.columns.derived_positions",),
     "engine.ranges": ("engine.statement.ranges",),
     "engine.reader": ("engine.scan.read.collector",),
-    "engine.readers": ("engine.scan.read.collector",),
+    "engine.readers": ("engine.scan.read.families",),
     "engine.records": ("engine.load_state",),
     "engine.rejection": ("engine.scan.match.row_errors",),
     "engine.rowset": ("engine.scan.read.rowset",),

@@ -4,7 +4,6 @@ import argparse
 import asyncio
 import json
 import time
-from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from itertools import islice
@@ -18,10 +17,13 @@ import numpy as np
 import crescando
 from benchmarks.kernels import wait_for_kernels
 from benchmarks.report import machine, out_path, progress
-from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, dataset
+from benchmarks.shared.workloads import COLUMNS, JOINS, SINGLE, Call, Dataset, check, dataset
 
 PEERS = ("duckdb", "postgresql")
 SECTIONS = ("kinds", "mixed", "latency")
+
+_CHECKED = 16
+"""The answers of a batch that DuckDB computes too."""
 
 
 async def drive(store: Any, calls: Iterator[Call], clients: int, seconds: float) -> list[float]:
@@ -64,34 +66,33 @@ def duckdb_rate(link: Any, streams: list[Iterator[Call]], seconds: float) -> flo
         return sum(pool.map(client, streams)) / (time.perf_counter() - began)
 
 
-def check(store: Any, link: Any, data: Dataset, kind: str) -> None:
-    """Compare the answers to statements submitted together with DuckDB's."""
-    for call, handle in [(call, store.sql_nowait(*call)) for call in islice(data.calls(kind, 9), 8)]:
-        collect = list if kind == "top" else Counter
-        if collect(map(tuple, handle.result().rows())) != collect(link.execute(*call).fetchall()):
-            raise AssertionError(f"crescando and DuckDB give different answers to {call}")
+def verify(store: Any, link: Any, data: Dataset, kind: str, clients: int) -> tuple[Call, Any]:
+    """Compare answers from a whole batch, and a lone one, with DuckDB's; return the lone one."""
+    calls = list(islice(data.calls(kind, 9), clients))
+    handles = [store.sql_nowait(*call) for call in calls]
+    answers = [(call, handle.result().rows()) for call, handle in zip(calls, handles, strict=True)]
+    lone = calls[-1], store.sql(*calls[-1]).rows()
+    for call, rows in (*answers[:: -(-clients // _CHECKED)], lone):
+        check(kind, call, rows, link.execute(*call).fetchall(), "DuckDB")
+    return lone
 
 
 def measure(
     data: Dataset, kinds: list[str], sections: list[str], seconds: float, clients: int
 ) -> dict[str, Any]:
     """Load a dataset into both systems and run the selected sections."""
-    found: dict[str, Any] = {"rows": len(data.large), "kinds": {}}
+    found: dict[str, Any] = {"rows": len(data.large), "kinds": {}, "answers": {}}
     with crescando.open() as store, duckdb.connect(config={"threads": 2}) as link:
-        for name, rows in ((data.name, data.large), ("small", data.small)):
-            table = store.create_table(name, like=rows, primary_key=rows.column_names[0])
-            for start in range(0, len(rows), 1 << 19):
-                table.insert(rows.slice(start, 1 << 19)).result()
-            link.from_arrow(rows).create(name)
+        data.load(store)
+        link.from_arrow(data.large).create(data.name)
+        link.from_arrow(data.small).create("small")
         link.execute("CHECKPOINT")
         for kind in kinds if "kinds" in sections else ():
             progress(f"{data.name}: {kind}")
-            check(store, link, data, kind)
+            n_clients = min(clients, 64) if kind in JOINS else clients
+            found["answers"][kind] = verify(store, link, data, kind, n_clients)
             one, two = (duckdb_rate(link, [data.calls(kind, i) for i in range(n)], seconds) for n in (1, 2))
-            alone, many = (
-                store_rate(store, data.calls(kind), n, seconds)
-                for n in (1, min(clients, 64) if kind in JOINS else clients)
-            )
+            alone, many = (store_rate(store, data.calls(kind), n, seconds) for n in (1, n_clients))
             best = max(one, two)
             found["kinds"][kind] = {
                 "duckdb_one": one,
@@ -103,17 +104,19 @@ def measure(
             }
         if "mixed" in sections:
             found["mixed"] = {
-                kind: store_rate(store, data.calls(kind), clients, seconds)
+                kind: store_rate(store, data.calls(kind), clients, 3 * seconds)
                 for kind in ("mixed", "mixed-updates")
             }
         for kind in ("key-read", "key-update") if "latency" in sections else ():
             for label, heavy in (("quiet", 0), ("loaded", min(clients, 64))):
                 probes, load = data.calls(kind), data.calls("mixed")
+                duration = (4 if heavy else 1) * seconds
                 with store.session(f"{kind}-{label}") as session, ThreadPoolExecutor(1) as pool:
-                    background = pool.submit(store_rate, store, load, heavy, seconds)
-                    took = asyncio.run(drive(session, probes, 1, seconds))
+                    background = pool.submit(store_rate, store, load, heavy, duration)
+                    took = asyncio.run(drive(session, probes, 1, duration))
                     background.result()
                 found[f"{kind} {label}"] = {
+                    "median_ms": float(np.median(took)) * 1e3,
                     "p99_ms": float(np.percentile(took, 99)) * 1e3,
                     "samples": len(took),
                 }
@@ -160,12 +163,13 @@ def main() -> None:
         name: measure(dataset(name, copies), args.kinds, args.sections, seconds, args.clients)
         for name in args.tables
     }
+    answers = {name: found.pop("answers") for name, found in results.items()}
     if "postgresql" in args.peers and "kinds" in args.sections:
         from benchmarks.shared.postgres import postgres_rates
 
         for name, found in results.items():
             progress(f"{name}: PostgreSQL")
-            theirs = postgres_rates(dataset(name, copies), args.kinds, seconds)
+            theirs = postgres_rates(dataset(name, copies), answers[name], seconds)
             theirs["geometric mean"] = geometric_mean(theirs.values())
             for kind, rates in {**found["kinds"], "geometric mean": found["geometric mean"]}.items():
                 rates.update(postgresql=theirs[kind], ratio_postgresql=rates["many"] / theirs[kind])

@@ -1,9 +1,11 @@
 """The tables, and seeded statements whose constants are drawn from their rows."""
 
 import random
-from collections.abc import Iterator
+from collections import Counter
+from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from itertools import combinations
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -115,6 +117,24 @@ class Dataset:
             return rng.choice(SINGLE) if kind.startswith("mixed") else kind
 
         return iter(lambda: draw(pick()), None)
+
+    def load(self, store: Any, times: int = 1) -> None:
+        """Create both tables in a store; the large one is repeated with new keys."""
+        large = store.create_table(self.name, like=self.large, primary_key="id")
+        for copy in range(times):
+            rows = self.large.set_column(
+                0, "id", pa.array(np.arange(len(self.large)) + copy * len(self.large))
+            )
+            for start in range(0, len(rows), 1 << 19):
+                large.insert(rows.slice(start, 1 << 19)).result()
+        store.create_table("small", like=self.small, primary_key="label").insert(self.small).result()
+
+
+def check(kind: str, call: Call, found: Iterable[Any], expected: Iterable[Any], peer: str) -> None:
+    """Raise an error unless two systems returned the same rows."""
+    collect = list if kind == "top" else Counter
+    if collect(map(tuple, found)) != collect(map(tuple, expected)):
+        raise AssertionError(f"crescando and {peer} give different answers to {call}")
 
 
 def dataset(name: str, copies: int = 10, rows: int | None = None) -> Dataset:

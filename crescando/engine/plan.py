@@ -188,7 +188,7 @@ def make_plan(shape: Shape, schema: TableSchema) -> Plan:
     used = assigned.union(*(columns_of(term) for term in terms_of(shape)))
     accesses = _accesses(conjuncts)
     plain = [(access, places) for access, places in accesses if _is_plain(*access.comparisons[0])]
-    output = msgspec.structs.replace(shape, where=None)
+    output = msgspec.structs.replace(shape, where=None, names=0)
     residual = _without(conjuncts, frozenset().union(*(places for _, places in plain)))
     equal = {access.column for access, _ in plain if access.is_point}
     return Plan(

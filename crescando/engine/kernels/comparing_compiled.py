@@ -40,6 +40,7 @@ _NONE, _SOME, _EVERY = range(3)
 """Which of the representable numbers pass a test."""
 
 _OPTIONS: dict[str, Any] = {"cache": True, "nogil": True, "error_model": "numpy"}
+_intrinsic: Any = intrinsic
 _ONE, _ALL = np.uint64(1), ~np.uint64(0)
 _NO_BITMAPS: U64 = np.zeros((0, 0), np.uint64)
 _INDEX, _WORD = ir.IntType(32), ir.IntType(64)
@@ -65,7 +66,7 @@ def _loader(width: int) -> Any:
     return intrinsic(load)
 
 
-@intrinsic
+@_intrinsic
 def _store(context: Any, address: Any, word: Any) -> Any:
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         builder.store(arguments[1], builder.inttoptr(arguments[0], _WORD.as_pointer()))
@@ -81,7 +82,7 @@ def _float_keys(builder: Any, floats: Any, kind: Any) -> Any:
     return builder.select(builder.fcmp_unordered("uno", floats, floats), kind(NAN_KEY), keys)
 
 
-@intrinsic
+@_intrinsic
 def _float_key(context: Any, number: Any) -> Any:
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return _float_keys(builder, builder.bitcast(arguments[0], ir.DoubleType()), _WORD)
@@ -305,7 +306,7 @@ def _sweep(
     words = np.empty(64, np.uint64)
     # For each open union: the rows that entered it, and those that its finished branches kept.
     unions = np.empty((DEPTH_MAX, 128), np.uint64)
-    here = np.int64(words.ctypes.data)
+    here: Any = np.int64(words.ctypes.data)
     n_pairs, resume = 0, cursor % operations.size
     for start in range(cursor // operations.size * _CHUNK, n_rows, _CHUNK):
         n_words = (min(n_rows - start, _CHUNK) + 63) // 64

@@ -13,6 +13,8 @@ U32 = NDArray[np.uint32]
 
 NO_MINIMUM = (1 << 63) - 1
 
+NARROW_SUM_MAX = 1 << 26
+
 HASH_KEY, HASH_PARENT = np.uint64(0x9E37_79B9_7F4A_7C15), np.uint64(0xD6E8_FEB8_6659_FD93)
 
 
@@ -37,6 +39,24 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
         some = cells[rows]
         for totals, (numbers, is_minimum) in zip(found[:, place], fields, strict=True):
             (np.minimum if is_minimum else np.add).at(totals, some, numbers[rows])
+    return found
+
+
+def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
+    """Sum or minimize the numbers of each bitmap's rows by ``row % 64``; shape (bitmaps, 64).
+
+    There is a number for every bit. Those of 32 bits must be below `NARROW_SUM_MAX` in magnitude to be
+    summed. An empty minimum is the greatest number of their type.
+    """
+    found, matrix = np.empty((len(bitmaps), 64), np.int64), numbers.reshape(-1, 64)
+    for place, bitmap in enumerate(bitmaps):
+        used = bitmap.nonzero()[0]
+        mask = np.unpackbits(bitmap[used].view(np.uint8), bitorder="little").reshape(-1, 64)
+        if is_minimum:
+            greatest = np.iinfo(numbers.dtype).max
+            found[place] = np.where(mask, matrix[used], greatest).min(axis=0, initial=greatest)
+        else:
+            found[place] = (matrix[used] * mask).sum(axis=0, dtype=np.int64)
     return found
 
 

@@ -11,16 +11,19 @@ from llvmlite import ir
 from numba import njit, types
 from numba.core import cgutils
 from numba.extending import intrinsic
+from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I32, I64, U8, U64
 from crescando.engine.kernels.lanes import count_bits
 from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM, U32
 
 _kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
+_intrinsic: Any = intrinsic
+_variable: Any = cgutils.alloca_once_value
 _ONE = np.uint64(1)
 
 _TILE = 32
-"""The words of each bitmap that are transposed together."""
+"""The words of each bitmap that are processed together. This many narrow numbers can be summed."""
 
 
 @_kernel(["(uint64[:, ::1], int64[::1])"])
@@ -136,6 +139,83 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
     return found
 
 
+def _folder(bits: int, is_minimum: bool) -> Any:
+    """Return an intrinsic that merges the numbers that some words select into 64 totals, using registers."""
+    n = 512 // bits
+    vector, wide = ir.VectorType(ir.IntType(bits), n), ir.VectorType(ir.IntType(64), n)
+
+    def fold(context: Any, words: Any, n_words: Any, numbers: Any, totals: Any) -> Any:
+        def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
+            words, n_words, numbers, totals = arguments
+
+            def pointer(base: Any, index: Any, size: int, offset: int, kind: Any) -> Any:
+                at = builder.add(builder.add(base, builder.mul(index, base.type(size))), base.type(offset))
+                return builder.inttoptr(at, kind.as_pointer())
+
+            def merged(old: Any, new: Any) -> Any:
+                return (
+                    builder.select(builder.icmp_signed("<", new, old), new, old)
+                    if is_minimum
+                    else builder.add(old, new)
+                )
+
+            empty = vector((1 << bits - 1) - 1 if is_minimum else 0)
+            parts = [_variable(builder, empty) for _ in range(64 // n)]
+            with cgutils.for_range(builder, n_words) as loop:
+                for i, part in enumerate(parts):
+                    chosen = builder.load(pointer(words, loop.index, 8, i * n // 8, ir.IntType(n)), align=1)
+                    new = builder.load(pointer(numbers, loop.index, 8 * bits, 64 * i, vector), align=1)
+                    old, mask = builder.load(part), builder.bitcast(chosen, ir.VectorType(ir.IntType(1), n))
+                    builder.store(builder.select(mask, merged(old, new), old), part)
+            for i, part in enumerate(parts):
+                at, new = pointer(totals, totals.type(i), 8 * n, 0, wide), builder.load(part)
+                new = new if bits == 64 else builder.sext(new, wide)
+                builder.store(merged(builder.load(at, align=8), new), at, align=8)
+
+        return types.void(*[types.int64] * 4), generate
+
+    return intrinsic(fold)
+
+
+_add32, _lower32, _add64, _lower64 = (_folder(bits, each) for bits in (32, 64) for each in (False, True))
+
+
+@_kernel(["(int64, int64, int64, int64, int64, boolean, int64)"])
+def _fold(
+    bitmaps: int, n_bitmaps: int, n_words: int, numbers: int, width: int, is_minimum: bool, totals: int
+) -> None:
+    for first in range(0, n_words, _TILE):
+        n, some = min(_TILE, n_words - first), numbers + 64 * width * first
+        for place in range(n_bitmaps):
+            words, into = bitmaps + 8 * (place * n_words + first), totals + 512 * place
+            if width == 4 and is_minimum:
+                _lower32(words, n, some, into)
+            elif width == 4:
+                _add32(words, n, some, into)
+            elif is_minimum:
+                _lower64(words, n, some, into)
+            else:
+                _add64(words, n, some, into)
+
+
+def reduce_lanes(bitmaps: U64, numbers: NDArray[Any], is_minimum: bool) -> I64:
+    """Aggregate each bitmap's rows by ``row % 64``; see `query_sets.reduce_lanes`."""
+    found = np.full((len(bitmaps), 64), np.iinfo(numbers.dtype).max if is_minimum else 0, np.int64)
+    bitmaps, numbers = np.ascontiguousarray(bitmaps), np.ascontiguousarray(numbers)
+    assert len(numbers) == 64 * bitmaps.shape[1]
+    n_bitmaps, n_words = bitmaps.shape
+    _fold(
+        bitmaps.ctypes.data,
+        n_bitmaps,
+        n_words,
+        numbers.ctypes.data,
+        numbers.itemsize,
+        is_minimum,
+        found.ctypes.data,
+    )
+    return found
+
+
 @_kernel(["(int64[:, ::1], int64, int64[::1], int64[::1], int64[::1], int64[::1])"])
 def number_keys(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
@@ -173,7 +253,7 @@ def number_cells(
     return n_new
 
 
-@intrinsic
+@_intrinsic
 def _byte(context: Any, address: Any) -> Any:
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.zext(
@@ -183,7 +263,7 @@ def _byte(context: Any, address: Any) -> Any:
     return types.uint64(types.int64), generate
 
 
-@intrinsic
+@_intrinsic
 def _run16(context: Any, begin: Any, end: Any, moves: Any, stride: Any, initial: Any, final: Any) -> Any:
     """Run sixteen words of automata over the bytes between two addresses, in one register."""
 
@@ -194,7 +274,7 @@ def _run16(context: Any, begin: Any, end: Any, moves: Any, stride: Any, initial:
         def load(address: Any, kind: Any = vector) -> Any:
             return builder.load(builder.inttoptr(address, kind.as_pointer()), align=1)
 
-        state = cgutils.alloca_once_value(builder, load(initial))
+        state = _variable(builder, load(initial))
         with cgutils.for_range(builder, end, start=begin) as loop:
             byte = builder.zext(load(loop.index, ir.IntType(8)), word)
             at, before = (

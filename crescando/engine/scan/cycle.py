@@ -23,7 +23,7 @@ from crescando.engine.scan.match.batch import BatchMatcher
 from crescando.engine.scan.match.group import Group, cover
 from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.read.collector import Families
+from crescando.engine.scan.read.families import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
 from crescando.engine.scan.write.capture import Recorder

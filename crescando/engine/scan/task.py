@@ -21,7 +21,7 @@ from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.match.group import Coverage, Group
 from crescando.engine.scan.match.index import PIECE_PAIRS
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.read.collector import Families, Readers
+from crescando.engine.scan.read.families import Families, Readers
 from crescando.engine.scan.write.inserts import KeySlots
 from crescando.engine.scan.write.matches import Found
 from crescando.engine.scan.write.write_set import Origins
@@ -95,6 +95,7 @@ class Part:
                 block.keep(True)
                 self._scan_block(block, remaining)
                 block.keep(False)
+            self.readers.flush()
 
     def _scan_block(self, block: Block, wanted: Mask | None) -> None:
         groups, matcher, coverage, _, _ = self._search
@@ -117,11 +118,12 @@ class Part:
             for some in unpaired:
                 self._read(block, matcher.scan(block, some, both_valid(live, dirty)), dirty)
             live = both_valid(live, ~dirty)
-        for found in () if condensed is None else matcher.select(block, condensed, live):
-            if isinstance(found, Bitmaps):
-                self.readers.add_bitmaps(block, found)
-            else:
-                self.readers.add_matched(block, found)
+        if condensed is not None and condensed.any():
+            for found in matcher.select(block, condensed, live):
+                if isinstance(found, Bitmaps):
+                    self.readers.add_bitmaps(block, found)
+                else:
+                    self.readers.add_matched(block, found)
         if whole is None:
             return
         for index in matcher.whole:

@@ -4,7 +4,7 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.kernels.query_sets import NO_MINIMUM, list_rows, number_keys, reduce_rows
+from crescando.engine.kernels.query_sets import NO_MINIMUM, list_rows, number_keys, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import packed
 from tests.engine.compiled import using
 
@@ -20,6 +20,12 @@ def test_rows_are_listed_and_reduced(kernel_set, n_bitmaps, n_rows):
     chosen = [[numbers[mask & (cells == cell)].tolist() for cell in range(5)] for mask in masks]
     assert sums.tolist() == [[sum(each) for each in row] for row in chosen]
     assert minima.tolist() == [[min(each, default=NO_MINIMUM) for each in row] for row in chosen]
+    for dtype, bound in ((np.int32, 2**26), (np.int64, 2**50)):
+        numbers = rng.choice([1 - bound, bound - 1, bound - 1, 5], 64 * bitmaps.shape[1]).astype(dtype)
+        chosen = [[numbers[:n_rows][i::64][mask[i::64]].tolist() for i in range(64)] for mask in masks]
+        sums, minima = (kernels.selected(reduce_lanes)(bitmaps, numbers, x).tolist() for x in (False, True))
+        assert sums == [[sum(each) for each in row] for row in chosen]
+        assert minima == [[min(each, default=np.iinfo(dtype).max) for each in row] for row in chosen]
 
 
 def test_keys_are_numbered_in_order_while_the_kernel_set_changes():

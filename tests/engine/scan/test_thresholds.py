@@ -100,7 +100,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (domains, "ROWS_PER_VALUE", (1,)),
     (collector, "PAIRS_MIN", (1, 1 << 10)),
     (collector, "SHARED_MATCHES_MIN", ((0, 0), (9, 9))),
-    (leading, "ROWS_PER_STRIPE", (0,)),
+    (leading, "ROWS_PER_STRIPE", (0.01,)),
     (totals, "SLOTS_MAX", (2, 1 << 19)),
 )
 

@@ -88,7 +88,9 @@ class BatchMatcher:
         self._scanning = {
             i: x for i, x in self._matchers.items() if i not in self._undecided and i not in self._located
         }
-        self._in_sets = self._is_undecided = self.is_condensed = None
+        self._in_sets: Mask | None = None
+        self._is_undecided: Mask | None = None
+        self.is_condensed: Mask | None = None
         if table.n_stored >= query_sets.ROWS_MIN:
             self._find_condensed()
 
@@ -184,7 +186,7 @@ class BatchMatcher:
         if self._undecided:
             sizes.append(self._sets.block_rows)
         if masks := [each for each in (self._in_sets, self.is_condensed) if each is not None]:
-            n_bitmaps = min(np.count_nonzero(np.logical_or.reduce(masks)), OPERATIONS_MAX)
+            n_bitmaps = min(int(np.count_nonzero(np.logical_or.reduce(masks))), OPERATIONS_MAX)
             sizes.append(min(BITMAP_BITS // n_bitmaps, POINT_BLOCK_ROWS))
         if not all(group.plan.comparisons[0].is_point for group in self._tabled):
             sizes.append(WIDE_BLOCK_ROWS)

@@ -4,8 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
@@ -13,6 +15,7 @@ from crescando.engine.kernels.plain import U64
 from crescando.engine.kernels.query_sets import list_rows
 from crescando.engine.scan.match.index import cut
 from crescando.engine.scan.match.matcher import Matched
+from crescando.engine.storage.segment import Block
 
 OPERATIONS_MAX = 256
 """Operations whose bitmaps are held at once."""
@@ -32,9 +35,27 @@ class Bitmaps:
         some = slice(first, first + n) if n and chosen[-1] == first + n - 1 else chosen
         return Bitmaps(self.operations[some], self.words[some], self.counts[some])
 
+    def pieces(self, block: Block, n_rows: int) -> Iterator[tuple[Block, Bitmaps]]:
+        """Divide a block and its bitmaps into pieces of about `n_rows` rows."""
+        step = max(n_rows // 64, 1)
+        if step >= self.words.shape[1]:
+            yield block, self
+            return
+        for first in range(0, self.words.shape[1], step):
+            words, start = self.words[:, first : first + step].copy(), block.start + 64 * first
+            piece = Block(block.segment, start, min(start + 64 * step, block.stop), block.types, block.pools)
+            yield piece, Bitmaps(self.operations, words, np.bitwise_count(words).sum(axis=1, dtype=np.int64))
+
     def mask(self, index: int, n_rows: int) -> Mask:
         """Return one bitmap with a byte per row."""
         return np.unpackbits(self.words[index].view(np.uint8), count=n_rows, bitorder="little").view(np.bool_)
+
+    def padded(self, numbers: NDArray[Any], dtype: type[np.signedinteger[Any]]) -> NDArray[Any]:
+        """Return a number for each row as `reduce_lanes` needs them, aligned to cache lines."""
+        room = np.empty(64 * self.words.shape[1] + 16, dtype)
+        aligned = room[-room.ctypes.data % 64 // room.itemsize :][: len(room) - 16]
+        aligned[: len(numbers)] = numbers
+        return aligned
 
     def pairs(self) -> Iterator[Matched]:
         """Yield the matches as pairs, in pieces."""

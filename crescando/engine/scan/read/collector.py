@@ -4,13 +4,11 @@ Rules of the file: pairs come in any order, from blocks of the table and from
 snapshots of changed rows, and the answer does not depend on it. A read with an
 error anywhere in its scope fails as a whole, and alone; so does one that would
 hold more than its limits allow.
-
-Shapes with the same `Plan.output` form a *family*, whose results one `Reader` collects and lays out once.
 """
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Collection, Iterator
 from dataclasses import replace
 from functools import cached_property, partial
 
@@ -19,23 +17,21 @@ import numpy as np
 from crescando.engine.base import Failed, Partials, Rows
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions import string_cost
-from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate
-from crescando.engine.expressions.frame import Frame, Source
+from crescando.engine.expressions.frame import Frame, Source, taken
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.grouping import GROUPS_MAX, Grouping
 from crescando.engine.expressions.values import Errors, Value, empty, first_cause, to_column
 from crescando.engine.parallel import IN_TURN, Workers, worth
 from crescando.engine.scan.match.bitmaps import Bitmaps, packed, slices
 from crescando.engine.scan.match.computed import variants
-from crescando.engine.scan.match.group import Group, number_places
-from crescando.engine.scan.match.matcher import Matched
+from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.row_errors import Failures
 from crescando.engine.scan.read import leading, whole_blocks
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX, Cut, are_light, cut, sums, weights
 from crescando.engine.scan.read.rowset import AllRows, TopRows
 from crescando.engine.scan.read.totals import Totals
-from crescando.engine.statement.operations import Members, join
+from crescando.engine.statement.operations import Members
 from crescando.engine.statement.shape import Apply, Column, ColumnRef, Parameter, Scalar
 from crescando.engine.storage.segment import Block
 from crescando.engine.validate import parameters_in
@@ -152,29 +148,41 @@ class Reader:
             sink.counts[found.operations] += found.counts
             return
         dense = found.counts >= DENSE_SHARE_MIN * block.n_rows
-        if n_reads <= _FEW_READS and dense.any():
+        shape = self._group.plan.shape
+        # Without groups, aggregates and thresholds stay in registers, which costs much less.
+        has_cells = bool(shape.group_by) or any(
+            each.function == "count_distinct" for each in shape.aggregates
+        )
+        if n_reads <= _FEW_READS and (shape.group_by or self._top) and dense.any():
             for index in dense.nonzero()[0].tolist():
                 one, mask = found.operations[index : index + 1], found.mask(index, block.n_rows)
-                dense[index] = whole_blocks.add_block(sink, self._group.plan.shape, block, one, mask)
+                dense[index] = whole_blocks.add_block(sink, shape, block, one, mask)
             found = found.pick((~dense).nonzero()[0])
-        fixed, each = SHARED_MATCHES_MIN
-        if len(found.counts) and found.counts.sum() >= (fixed + each * len(found.counts)) * block.n_rows:
-            found = self._add_shared(block, found)
-        for pairs in found.pairs():
-            self.add(block, pairs.rows, pairs.operations, None)
+        fixed, each = (x if has_cells else x / 4 for x in SHARED_MATCHES_MIN)
+        is_shared = found.counts.sum() >= max((fixed + each * len(found.counts)) * block.n_rows, 1)
+        is_shared = is_shared and self._has_shared_outputs
+        n_rows = min(VALUES_MAX // len(self._terms), 2 * _CACHED_PAIRS) if is_shared else block.n_rows + 63
+        for piece, some in found.pieces(block, n_rows):
+            for pairs in (self._add_shared(piece, some) if is_shared else some).pairs():
+                self.add(piece, pairs.rows, pairs.operations, None)
         self._drop_crowded()
 
     def _add_shared(self, block: Block, found: Bitmaps) -> Bitmaps:
         """Compute the outputs once for every row, and consume matches together; return those that remain."""
-        if not self._has_shared_outputs:
-            return found
         frame = Frame(block, self._group.constants, None, 0, self._evaluator)
-        values = [
-            None
-            if term is None or (self._top and place in self._late)
-            else evaluate(term, frame).spread(block.n_rows)
-            for place, term in enumerate(self._terms)
-        ]
+        shape = self._group.plan.shape
+        n_keys, values = len(shape.group_by), list[Value | None]()
+        for place, term in enumerate(self._terms):
+            if term is None or (self._top and place in self._late):
+                values.append(None)
+            elif (
+                isinstance(term, ColumnRef)
+                and place >= n_keys
+                and shape.aggregates[place - n_keys].function != "count_distinct"
+            ):
+                values.append(whole_blocks.narrow_values(block, term.column))
+            else:
+                values.append(evaluate(term, frame).spread(block.n_rows))
         if any(each is not None and each.error is not None and each.error.any() for each in values):
             return found
         if self._top is not None:
@@ -182,7 +190,6 @@ class Reader:
             if stripes := leading.n_stripes(limits, int(found.counts.sum())):
                 found = leading.leading_rows(found, self._sort_key(self._top, frame, values), limits, stripes)
             return found
-        n_keys = len(self._group.plan.shape.group_by)
         keys = [value for value in values[:n_keys] if value is not None]
         is_added = self._open_totals().add_bitmaps(found, block.n_rows, keys, values[n_keys:])
         return found.pick(np.zeros(0, np.int64)) if is_added else found
@@ -301,7 +308,7 @@ class Reader:
 
     def _fail(self, source: Source, rows: I64, operations: I64, errors: Errors) -> None:
         bad = errors.nonzero()[0]
-        keys = [source.column(key).take(rows[bad]) for key in self._key_ids]
+        keys = [taken(source, key, rows[bad]) for key in self._key_ids]
         self._failures.add(operations[bad], keys, errors[bad])
 
     def answers(
@@ -443,104 +450,3 @@ def _cut_by_sender(
             inner = np.clip(bounds[piece.first : piece.last + 1] - start, piece.start, piece.stop)
             placed = replace(piece, start=piece.start + start, stop=piece.stop + start)
             yield sender, locals_[piece.first : piece.last], placed, inner - piece.start
-
-
-class Families:
-    """Which groups of a batch share a reader.
-
-    Attributes
-    ----------
-    family_of, number_of : ndarray of int64, shape (n_operations,)
-        By place in the batch, the family of a read and its number there.
-    """
-
-    def __init__(
-        self, groups: Sequence[Group], n_operations: int, key_ids: tuple[int, ...], evaluator: Evaluator
-    ) -> None:
-        self.groups = groups
-        self._key_ids = key_ids
-        self._evaluator = evaluator
-        alike: dict[object, list[Group]] = {}
-        for index, group in enumerate(groups):
-            if group.plan.is_read:
-                alike.setdefault(group.plan.output or index, []).append(group)
-        self._united = list(map(_unite, alike.values()))
-        self.family_of, self.number_of = number_places(self._united, n_operations)
-
-    def __len__(self) -> int:
-        return len(self._united)
-
-    def reader(self, family: int) -> Reader:
-        """Give a reader that has read nothing yet."""
-        return Reader(self._united[family], self._key_ids, self._evaluator)
-
-
-class Readers:
-    """What the reads of a batch have read in some part of the table.
-
-    Parameters
-    ----------
-    families : Families
-    """
-
-    def __init__(self, families: Families) -> None:
-        self._families = families
-        self._made: dict[int, Reader] = {}
-
-    def _reader(self, family: int) -> Reader:
-        reader = self._made.get(family)
-        if reader is None:
-            reader = self._made[family] = self._families.reader(family)
-        return reader
-
-    def add(self, index: int, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
-        """Add pairs of a group, by its index; see `Reader.add`."""
-        self.add_matched(source, Matched(rows, self._families.groups[index].order[operations], errors))
-
-    def add_matched(self, source: Source, found: Matched) -> None:
-        """Add pairs of any reads, identified by their place in the batch."""
-        families = self._families
-        for family, some in found.split(families.family_of, len(families), families.number_of):
-            self._reader(family).add(source, some.rows, some.operations, some.errors)
-
-    def add_block(self, block: Block, places: I64, visible: Mask | None) -> None:
-        """Add a block to some reads of one group; see `Reader.add_block`."""
-        reader = self._reader(int(self._families.family_of[places[0]]))
-        reader.add_block(block, self._families.number_of[places], visible)
-
-    def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
-        """Add the matches of any grouped or limited reads; see `Reader.add_bitmaps`."""
-        families = self._families.family_of[found.operations]
-        for family in dict.fromkeys(families.tolist()):
-            some = found.pick((families == family).nonzero()[0])
-            some.operations = self._families.number_of[some.operations]
-            self._reader(family).add_bitmaps(block, some)
-
-    def cancel(self, unwanted: Collection[tuple[ProcessId, int]]) -> Mask:
-        """Cancel reads by sender and number; return which operations of the batch remain."""
-        remaining = np.ones(len(self._families.family_of), np.bool_)
-        for reader in self.all():
-            reader.cancel(unwanted)
-            if reader.cancelled is not None:
-                remaining[reader.members.order[reader.cancelled]] = False
-        return remaining
-
-    def join(self, other: Readers) -> None:
-        """Add what was read elsewhere; those readers are not used any more."""
-        for family, reader in other._made.items():
-            if family in self._made:
-                self._made[family].join(reader)
-            else:
-                self._made[family] = reader
-
-    def all(self) -> Iterator[Reader]:
-        """Give the reader of every family, also of those that found nothing."""
-        return map(self._reader, range(len(self._families)))
-
-
-def _unite(groups: list[Group]) -> Group:
-    """Merge the reads of a family in batch order; their output needs no constants."""
-    if len(groups) == 1:
-        return groups[0]
-    whole = join([group.members for group in groups])
-    return Group(groups[0].plan, whole.pick(whole.order.argsort()), Constants([]))

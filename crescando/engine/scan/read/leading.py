@@ -15,7 +15,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
 from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.comparing import INSIDE, select
-from crescando.engine.kernels.query_sets import reduce_rows
+from crescando.engine.kernels.query_sets import reduce_lanes
 from crescando.engine.scan.match.bitmaps import Bitmaps
 
 ROWS_PER_STRIPE = 2
@@ -26,7 +26,7 @@ _SPAN_MAX = 1 << 62
 
 
 def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
-    """Combine the first (value, is descending) into integers that may tie, but never misorder two rows."""
+    """Combine the first (value, is descending) into natural numbers that may tie but never misorder."""
     combined, span = None, 1
     for value, is_descending in islice(columns, _COLUMNS_MAX):
         keys = value.keys().astype(np.int64, copy=False)
@@ -68,11 +68,21 @@ def leading_pairs(operations: I64, keys: I64, limits: I64, stripes: int) -> I64:
 
 def leading_rows(found: Bitmaps, keys: I64, limits: I64, stripes: int) -> Bitmaps:
     """Return the rows that may be among the first, given a key for every row and a limit for every bitmap."""
-    cells, every = np.arange(len(keys)) & (stripes - 1), np.arange(len(limits) + 1)
-    (minima,) = kernels.selected(reduce_rows)(found.words, cells, stripes, [(keys, True)])
-    code = np.tile(np.array([0, KEY_MIN, 0, INSIDE]), (len(limits), 1))
+    # Narrower keys are compared faster. The ties that they add are left to `leading_pairs`.
+    shift = max(int(keys.max()).bit_length() - 30, 0)
+    narrow, step = (
+        found.padded(keys >> shift if shift else keys, np.int32),
+        -(-64 * found.words.shape[1] // stripes),
+    )
+    minima = np.full((len(limits), max(stripes, 64)), KEY_MAX)
+    for place, start in enumerate(range(0, found.words.shape[1], step)):
+        words, numbers = found.words[:, start : start + step], narrow[64 * start : 64 * (start + step)]
+        minima[:, 64 * place : 64 * place + 64] = kernels.selected(reduce_lanes)(words, numbers, True)
+    code, every = np.tile(np.array([0, KEY_MIN, 0, INSIDE]), (len(limits), 1)), np.arange(len(limits) + 1)
     code[:, 2] = _bounds(minima, limits)
-    kept = kernels.selected(select)([(keys, 0, 1, None, 0)], len(keys), every, code, every[:-1], found.words)
+    kept = kernels.selected(select)(
+        [(narrow, 0, 1, None, 0)], len(keys), every, code, every[:-1], found.words
+    )
     return Bitmaps(found.operations, *kept)
 
 

@@ -10,7 +10,7 @@ import numpy as np
 
 from crescando.engine import kernels
 from crescando.engine.base import Rows
-from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN
+from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, order_keys
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.values import empty, to_column
 from crescando.engine.kernels.comparing import COMPARE, sweep
@@ -124,7 +124,7 @@ def _leading(
     found = _matching(table, sample, blocks, [(sample.counts(access, [low], [high])[0], column, low, high)])
     if found is None or sum([len(rows) for _, rows in found]) < limit:
         return None
-    values = [block.segment.data[column][rows + block.start] for block, rows in found]
+    values = [order_keys(block.segment.data[column][rows + block.start]) for block, rows in found]
     values = [~each for each in values] if is_descending else values
     bound = np.partition(np.concatenate(values), limit - 1)[limit - 1]
     return [(block, rows[each <= bound]) for (block, rows), each in zip(found, values, strict=True)]

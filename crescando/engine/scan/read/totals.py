@@ -9,8 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from math import frexp
+from typing import Any
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
@@ -18,7 +20,7 @@ from crescando.engine.columns.sort_keys import I64, key_floats, order_keys
 from crescando.engine.expressions.aggregate import FLOAT_SCALE, Accumulator, accumulator_of
 from crescando.engine.expressions.grouping import Grouping
 from crescando.engine.expressions.values import Value, concatenate, one_zero
-from crescando.engine.kernels.query_sets import NO_MINIMUM, reduce_rows
+from crescando.engine.kernels.query_sets import NARROW_SUM_MAX, NO_MINIMUM, reduce_lanes, reduce_rows
 from crescando.engine.scan.match.bitmaps import Bitmaps
 from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.shape import Aggregate
@@ -32,6 +34,9 @@ CELLS_MAX = 1 << 21
 _FLOAT_LIMBS_MAX = 6
 _COUNT_BITS = 21
 _ROWS, _NULLS, _MINIMUM = -1, -2, -3
+
+Numbers = NDArray[Any]
+"""Signed integers of any width."""
 
 Field = tuple[int, int]
 """An aggregate's index, and `_NULLS`, `_MINIMUM` or a limb of its sum; ``(0, _ROWS)`` counts the rows."""
@@ -66,7 +71,7 @@ class Totals:
             if starts is None:
                 self._merge(field, slots, numbers)
             else:
-                self._merge(field, slots[starts], _merger(field).reduceat(numbers, starts))
+                self._merge(field, slots[starts], _merger(field).reduceat(numbers, starts, dtype=np.int64))
         self._add_others(slots, others)
 
     def add_bitmaps(
@@ -76,6 +81,17 @@ class Totals:
         fields, others = self._split(values, splits_floats=True)
         if any(self._aggregates[index].function in ("sum", "avg") for index in others):
             return False
+        if not keys and not others:
+            slots = self._slots(found.operations, keys, values)
+            self._merge((0, _ROWS), slots, found.counts)
+            for field, numbers in fields.items():
+                is_narrow = _magnitude(numbers) < NARROW_SUM_MAX
+                padded = found.padded(numbers, np.int32 if is_narrow else np.int64)
+                lanes = kernels.selected(reduce_lanes)(found.words, padded, field[1] == _MINIMUM)
+                if is_narrow and field[1] == _MINIMUM:
+                    lanes[lanes >= NARROW_SUM_MAX] = NO_MINIMUM
+                self._merge(field, slots, _merger(field).reduce(lanes, axis=1))
+            return True
         cells, firsts = np.zeros(n_rows, np.int64), np.zeros(1, np.int64)
         for key in (*keys, *others.values()):
             cells, firsts = Numbering().number(cells, len(firsts), key)
@@ -93,9 +109,9 @@ class Totals:
 
     def _split(
         self, values: Sequence[Value | None], *, splits_floats: bool
-    ) -> tuple[dict[Field, I64], dict[int, Value]]:
+    ) -> tuple[dict[Field, Numbers], dict[int, Value]]:
         """Return the fields of the aggregates' arguments, and the arguments that have none."""
-        fields, others = dict[Field, I64](), dict[int, Value]()
+        fields, others = dict[Field, Numbers](), dict[int, Value]()
         for index, (aggregate, value) in enumerate(zip(self._aggregates, values, strict=True)):
             found = {} if value is None else _fields(aggregate.function, value, splits_floats)
             if found is not None:
@@ -122,8 +138,8 @@ class Totals:
             self._n_slots += len(firsts)
         return slots
 
-    def _merge(self, field: Field, slots: I64, numbers: I64) -> None:
-        _merger(field).at(self._field(field), slots, numbers)
+    def _merge(self, field: Field, slots: I64, numbers: Numbers) -> None:
+        _merger(field).at(self._field(field), slots, numbers.astype(np.int64, copy=False))
 
     def _field(self, field: Field) -> I64:
         totals = self._fields.get(field)
@@ -187,17 +203,18 @@ def _runs(slots: I64) -> I64 | None:
     return np.append(0, changes.nonzero()[0] + 1) if 16 * np.count_nonzero(changes) < len(slots) else None
 
 
-def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, I64] | None:
+def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, Numbers] | None:
     """Return the fields of an aggregate's argument, or None if it cannot be expressed by a few."""
     if function == "count_distinct" or (value.type.is_textual and function != "count"):
         return None
     if function in ("sum", "avg") and value.type.is_float and not splits_floats:
         return None
     valid = None if value.valid is None or value.valid.all() else value.valid
-    fields = {} if valid is None else {_NULLS: (~valid).astype(np.int64)}
+    fields: dict[int, Numbers] = {} if valid is None else {_NULLS: (~valid).view(np.int8)}
     if function in ("min", "max"):
-        keys = ~order_keys(value.data) if function == "max" else order_keys(value.data)
-        fields[_MINIMUM] = keys if valid is None else np.where(valid, keys, NO_MINIMUM)
+        keys = value.data if value.data.dtype.kind == "i" else order_keys(value.data)
+        keys = ~keys if function == "max" else keys
+        fields[_MINIMUM] = keys if valid is None else np.where(valid, keys, np.iinfo(keys.dtype).max)
     elif function != "count" and value.type.is_float:
         floats = (
             value.data.astype(np.float64) if valid is None else np.where(valid, value.data, np.float64(0))
@@ -207,15 +224,14 @@ def _fields(function: str, value: Value, splits_floats: bool) -> dict[int, I64] 
             return None
         fields |= limbs
     elif function != "count":
-        numbers = value.data.astype(np.int64, copy=False)
-        numbers = numbers if valid is None else numbers * valid
+        numbers = value.data if valid is None else value.data * valid
         fields |= (
             {0: numbers} if _magnitude(numbers) < 1 << 32 else {0: numbers & 0xFFFF_FFFF, 1: numbers >> 32}
         )
     return fields
 
 
-def _float_limbs(rest: np.ndarray[tuple[int, ...], np.dtype[np.float64]]) -> Iterator[tuple[int, I64]]:
+def _float_limbs(rest: NDArray[np.float64]) -> Iterator[tuple[int, I64]]:
     """Yield the leading 32-bit digits of floats by limb, and subtract them from `rest`; both are exact."""
     largest = max(float(rest.max(initial=0)), -float(rest.min(initial=0)))
     if not 2.0**-700 < largest < 2.0**900:
@@ -229,11 +245,13 @@ def _float_limbs(rest: np.ndarray[tuple[int, ...], np.dtype[np.float64]]) -> Ite
             return
 
 
-def _magnitude(numbers: I64) -> int:
+def _magnitude(numbers: Numbers) -> int:
+    if numbers.itemsize <= 2:
+        return 1 << 15
     return max(int(numbers.max(initial=0)), -int(numbers.min(initial=0)))
 
 
-def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, I64]) -> dict[Field, I64]:
+def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, Numbers]) -> dict[Field, I64]:
     """Aggregate the fields and count the rows; each result has the shape (bitmaps, cells)."""
     # The count travels in the low bits of a small sum, which saves a pass.
     room = (1 << 62 - _COUNT_BITS) // len(cells) if len(cells) < 1 << _COUNT_BITS else 0
@@ -243,7 +261,7 @@ def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, I64]) 
     if carrier is None:
         fields = {**fields, (0, _ROWS): np.ones(len(cells), np.int64)}
     else:
-        fields = {**fields, carrier: (fields[carrier] << _COUNT_BITS) + 1}
+        fields = {**fields, carrier: np.left_shift(fields[carrier], _COUNT_BITS, dtype=np.int64) + 1}
     given = [(np.require(x, np.int64, ("C", "W")), field[1] == _MINIMUM) for field, x in fields.items()]
     totals = dict(zip(fields, kernels.selected(reduce_rows)(found.words, cells, n_cells, given), strict=True))
     if carrier is not None:

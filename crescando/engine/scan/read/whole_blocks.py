@@ -107,6 +107,18 @@ def _encoded(block: Block, column: int, subset: I64 | None = None) -> _Encoded:
     return _Encoded(kind, data, valid, block.pools.get(column))
 
 
+def narrow_values(block: Block, column: int) -> Value:
+    """Return a column; integers that fit 32 bits keep that width, whatever their type."""
+    lane, bits = block.segment.data[column], block.segment.valid.get(column)
+    if not isinstance(lane, Narrowed) or lane.scale != 1 or lane.width > 2:
+        return block.column(column)
+    if abs(lane.base) >= 1 << 30 or lane.dtype.itemsize <= 4:
+        return block.column(column)
+    rows = slice(block.start, block.stop)
+    numbers = np.add(lane.numbers[rows], np.int32(lane.base), dtype=np.int32)
+    return Value(block.types[column], numbers, None if bits is None else bits[rows])
+
+
 def _first_rows(block: Block, order: Sequence[tuple[int, bool]], limit: int, tied: Mask | None) -> I64:
     """Return a small superset of the first `limit` rows among `tied` (None for all).
 

@@ -25,7 +25,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Errors
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.matcher import Matched
-from crescando.engine.scan.read.collector import Readers
+from crescando.engine.scan.read.families import Readers
 from crescando.engine.scan.write.coalescing import Streak, Streaks, is_worth_coalescing
 from crescando.engine.scan.write.inserts import Incoming
 from crescando.engine.scan.write.matches import (

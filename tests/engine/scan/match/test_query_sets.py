@@ -123,7 +123,7 @@ class Statements:
                 where,
                 outputs,
                 order=order[::-1],
-                limit=self.given(INT64, [rng.choice([0, 1, 3, 8])]),
+                limit=self.given(INT64, [rng.choice([0, 1, 3, 8, 40])]),
             )
         aggregates = [Aggregate("count", None, "n")]
         for place in range(rng.choice([0, 2, 3])):
@@ -199,6 +199,7 @@ def scale_down(monkeypatch, seed):
         (programs, "LOOKUP_COST", [0.0, 0.7]),
         (operands, "SETS_PER_TABLE", [3, 32]),
         (bitmaps, "OPERATIONS_MAX", [4, 256]),
+        (collector, "VALUES_MAX", [256, 1 << 21]),
         (collector, "PAIRS_MIN", [1, 1, 40]),
         (collector, "SHARED_MATCHES_MIN", [(0, 0), (0, 0), (2, 0)]),
         (leading, "ROWS_PER_STRIPE", [0]),

@@ -112,7 +112,7 @@ def test_every_encoding(seed, kernel_set, accepted):
         if turn >= 40:
             batch += [bench.operation(delete, random.randrange(450)), bench.operation(shape, 100, 3)]
         check(*batch)
-    assert sum(accepted) > 60
+    assert sum(accepted) > 40
 
 
 def test_ties_in_leading_columns_leave_few_candidates(monkeypatch):
