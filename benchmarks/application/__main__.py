@@ -14,9 +14,10 @@ from typing import Any
 
 from benchmarks.application.workloads import WORKLOADS
 from benchmarks.peers.databases.postgres_server import unavailable
+from benchmarks.report import markdown, progress
 
 ROOT = Path(__file__).parents[2]
-RELEASE = "c8fe56f"
+RELEASE = "103f4d4"
 Results = dict[str, dict[str, dict[str, Any]]]
 
 TRANSACTIONAL = [name for name in WORKLOADS if name.startswith(("key", "two", "mix"))]
@@ -24,13 +25,10 @@ SCALED = ["key-read", "two-columns", "group-by", "key-update", "key-insert"]
 TARGETS = {
     **dict.fromkeys(("key-read", "key-update", "key-insert"), ("duckdb", 1.0)),
     "two-columns": ("duckdb", 2.0),
-    "mix-32": (RELEASE, 4.0),
-    "mix-1024": (RELEASE, 6.0),
     "counts": ("duckdb", 20.0),
     "group-by": ("duckdb", 0.8),
     "top-10": ("duckdb", 0.8),
     "limit-5": ("duckdb", 0.5),
-    "demo": (RELEASE, 4.0),
 }
 
 
@@ -44,7 +42,9 @@ def python(*arguments: str, source: Path = ROOT, **variables: str) -> Any:
 
 def released() -> Path | None:
     """Return a directory with the last release's package, or None outside a full Git clone."""
-    folder = ROOT / "build" / RELEASE
+    # The release's kernel cache depends on this path, so one copy serves every checkout.
+    cache = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
+    folder = cache / "crescando" / "releases" / RELEASE
     if not (folder / "crescando").exists():
         archive = subprocess.run(["git", "archive", RELEASE, "crescando"], cwd=ROOT, capture_output=True)
         if archive.returncode:
@@ -92,6 +92,31 @@ def report(results: Results, large: dict[str, dict[str, Any]]) -> None:
             print(f"memory {name}: {other['key-insert']['bytes'] / ours['key-insert']['bytes']:.2f}x")
 
 
+def compare_release(release: Path, size: list[str], pairs: int) -> None:
+    """Run this tree and the release alternately, and print the ratios of their rates."""
+    sources = {"embedded": ROOT, RELEASE: release}
+    for source in sources.values():
+        subprocess.run([sys.executable, "-m", "crescando.warming"], cwd=source, check=True)
+    runs: list[Results] = []
+    for pair in range(pairs):
+        progress(f"pair {pair + 1} of {pairs}")
+        order = list(sources.items())[:: -1 if pair % 2 else 1]
+        arguments = ("benchmarks.application.systems", "embedded", *WORKLOADS, *size)
+        runs.append({name: python(*arguments, source=source) for name, source in order})
+        verify(runs[-1])
+        kernels = {name: results["key-read"]["kernels"] for name, results in runs[-1].items()}
+        if len(set(kernels.values())) > 1:
+            raise AssertionError(f"the two sides use different kernels: {kernels}")
+    rows, medians = [], []
+    for name in WORKLOADS:
+        rates = [f"{statistics.median(rate(run[side][name]) for run in runs):,.0f}" for side in sources]
+        ratios = [rate(run["embedded"][name]) / rate(run[RELEASE][name]) for run in runs]
+        medians.append(statistics.median(ratios))
+        rows.append([name, *rates, f"{medians[-1]:.2f}", f"{min(ratios):.2f}–{max(ratios):.2f}"])
+    rows.append(["Geometric mean", "", "", f"{statistics.geometric_mean(medians):.2f}", ""])
+    print(markdown(("Workload", "Per second", f"Release `{RELEASE}`", "Ratio", "Range of pairs"), rows))
+
+
 def draw(results: Results, path: Path) -> None:
     """Plot the mix's throughput against its median latency."""
     from matplotlib.figure import Figure
@@ -118,8 +143,15 @@ def main() -> None:
     """Run the benchmark."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--quick", action="store_true", help="use few rows and calls")
-    quick = parser.parse_args().quick
+    parser.add_argument("--release", action="store_true", help=f"compare only with release {RELEASE}")
+    parsed = parser.parse_args()
+    quick = parsed.quick
     size = ["--rows", "20000", "--share", "0.1"] if quick else []
+    if parsed.release:
+        if (release := released()) is None:
+            parser.error(f"commit {RELEASE} is not in this clone; fetch the full history")
+        compare_release(release, size, 1 if quick else 6)
+        return
 
     def measure(system: str, *arguments: str, **options: Any) -> Any:
         began = time.monotonic()

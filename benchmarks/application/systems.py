@@ -21,6 +21,7 @@ import pyarrow as pa
 import crescando
 from benchmarks.application.workloads import FOUR_INDEXES, MIX, OUTPUT, WORKLOADS, Call, Statement, flights
 from crescando import agg
+from crescando.engine import kernels
 from crescando.warming import warm_kernels
 
 Outcomes = list[tuple[Any, float]]
@@ -183,6 +184,7 @@ def main() -> None:
             results[name] = measure(run, data, name, parsed.share, parsed.trials)
             if parsed.system == "embedded":
                 results[name]["bytes"] = sum(x.get("bytes", 0) for x in store.cluster.statistics().values())
+                results[name]["kernels"] = kernels.active().name
     print(json.dumps(results))
 
 
