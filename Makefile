@@ -143,7 +143,7 @@ bench-shared: kernels ## Unplanned statements of many kinds against DuckDB and P
 bench-sql: kernels ## SQL against the table API, and CSV loading against DuckDB
 	$(BIN)/python -m benchmarks.sql $(BENCH)
 
-bench-engine: $(READY) ## Shared scans against DataFrame libraries, column stores and row stores
+bench-engine: $(READY) ## Batches of reads and updates against Polars, SQLite and PostgreSQL
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.engine $(BENCH)
 
@@ -151,8 +151,7 @@ bench-order: $(READY) ## The ordering layer against other replicated logs
 	$(INSTALL) -e '.[bench]'
 	$(BIN)/python -m benchmarks.order $(BENCH)
 
-bench-cluster: $(READY) ## A cluster over TLS against PostgreSQL and Redis
-	$(INSTALL) -e '.[bench-cluster]'
+bench-cluster: $(READY) ## CPU time per operation with 3, 12 and 32 storage processes over TLS
 	$(BIN)/python -m benchmarks.cluster $(BENCH)
 
 bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reopening
@@ -162,10 +161,6 @@ bench-durable: $(READY) ## Durable writes against SQLite and PostgreSQL, and reo
 bench-transactions: kernels ## Serializable transfers against PostgreSQL, and the cost of change feeds
 	$(INSTALL) -e '.[bench-engine]'
 	$(BIN)/python -m benchmarks.transactions $(BENCH)
-
-bench-elastic: $(READY) ## Scaling, range migration and repair
-	$(INSTALL) -e '.[bench-elastic]'
-	$(BIN)/python -m benchmarks.elastic $(BENCH)
 
 bench-spark: $(READY) ## Spark loads and extracts against Parquet and PostgreSQL (requires Java 17)
 	$(INSTALL) -e '.[bench-spark]'

@@ -37,9 +37,7 @@ def parser_of(
     parser = argparse.ArgumentParser(prog=prog, description=description)
     parser.add_argument("--quick", action="store_true", help="fewer and shorter runs: at most four minutes")
     parser.add_argument("--json", action="store_true", help="print only the JSON object")
-    parser.add_argument(
-        "--out", type=Path, help="write the JSON object to this file, and plots to its directory"
-    )
+    parser.add_argument("--out", type=Path, help="write the JSON object to this file")
     parser.add_argument(
         "--only",
         nargs="+",
@@ -76,3 +74,8 @@ def publish(told: dict[str, Any], setting: dict[str, Any], out: Path, *, only_js
     if not only_json:
         print(table(told))
     print(text)
+
+
+def markdown(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
+    """Return a table in the form that the manual uses."""
+    return "\n".join(f"| {' | '.join(row)} |" for row in (header, ["---"] * len(header), *rows))

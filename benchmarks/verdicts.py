@@ -32,11 +32,6 @@ def outcome(value: float | None, target: str, ok: bool | None, **detail: Any) ->
     return {"value": rounded, "target": target, "ok": None if ok is None else bool(ok), **detail}
 
 
-def within(values: Sequence[float], share: float) -> bool:
-    """Say whether the last value is not below the best one by more than a share of it."""
-    return values[-1] >= (1 - share) * max(values)
-
-
 @dataclass(frozen=True, slots=True)
 class Goal:
     """One thing that a measure must show.

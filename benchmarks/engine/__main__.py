@@ -2,7 +2,7 @@
 
 Runs batches of reads and writes on a table of airline tickets (47 columns, 350 bytes per row).
 Each system uses its fastest method. Systems alternate in one process and must return equal rows.
-Prints a JSON object with the keys E1 to E11.
+Prints a JSON object with the keys E2 (reads), E4 (mixed load), E5 (updates), E8 (bandwidth) and E9 (memory).
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ if __package__ in (None, ""):
     # Run as a file: the repository is not on the path yet.
     sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
 
-from benchmarks.engine import clients, loading, plots, reads, volume, writes
+from benchmarks.engine import loading, reads, volume, writes
 from benchmarks.engine.plan import QUICK, Plan, Stock, tiny
 from benchmarks.report import machine, out_path, parser_of, progress, publish
 from benchmarks.verdicts import Outcome, outcome
@@ -29,26 +29,19 @@ from crescando.runtime.interpreter import COLLECTOR_THRESHOLDS, SWITCH_S, tune_i
 from crescando.warming import warm_kernels
 
 MEASURES: dict[str, Callable[[Stock], Outcome]] = {
-    "E1": reads.e1,
     "E2": reads.e2,
-    "E3": reads.e3,
-    "E11": reads.e11,
     "E9": loading.e9,
     "E4": writes.e4,
     "E5": writes.e5,
-    "E6": clients.e6,
-    "E10": clients.e10,
     "E8": volume.e8,
-    "E7": volume.e7,
 }
 """In the order in which they are taken: those that read before those that change rows."""
 
-SWEEP = (1, 10, 100, 1_000, 10_000, 50_000)
 
-KEYS = tuple(f"E{number}" for number in range(1, 12))
+KEYS = tuple(sorted(MEASURES))
 
 
-def measure(plan: Plan, wanted: Sequence[str], out: Path) -> dict[str, Any]:
+def measure(plan: Plan, wanted: Sequence[str]) -> dict[str, Any]:
     """Take the wanted measures; one that fails is told as such and the others go on."""
     stock = Stock(plan)
     told: dict[str, Any] = {}
@@ -63,8 +56,6 @@ def measure(plan: Plan, wanted: Sequence[str], out: Path) -> dict[str, Any]:
             begin_s = time.perf_counter()
             try:
                 told[key] = take(stock)
-                if key == "E2":
-                    told[key] |= _pictures(stock, told[key]["batches"], out)
             except Exception as error:  # noqa: BLE001  # The other measures are worth having.
                 progress(f"{key} failed: {error!r}")
                 told[key] = outcome(None, "to run without error", False, failed=repr(error)[:2000])
@@ -75,20 +66,6 @@ def measure(plan: Plan, wanted: Sequence[str], out: Path) -> dict[str, Any]:
         sys.setswitchinterval(switch_s)
         stock.close()
     return {key: told[key] for key in KEYS if key in told}
-
-
-def _pictures(stock: Stock, batches: dict[str, Any], out: Path) -> dict[str, Any]:
-    """Measure the shared scan at many sizes of batch, and draw it beside E2's rivals."""
-    progress("batch size sweep")
-    swept = volume.sweep(stock, [n for n in SWEEP if n <= max(stock.plan.batches)])
-    names = {name for entry in batches.values() for name in entry}
-    others = {
-        f"crescando, {name}, strings" if name in reads.OURS else f"{name}, batch join, strings": {
-            int(n): batches[n][name]["ms"]["median"] / 1e3 for n in batches
-        }
-        for name in sorted(names)
-    }
-    return {"sweep": swept, "plots": plots.draw(swept, others, out)}
 
 
 def setting(plan: Plan) -> dict[str, Any]:
@@ -121,7 +98,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         progress("kernels")
         warming.join()
     beginning = setting(plan)
-    publish(measure(plan, options.only, out), beginning, out, only_json=options.json)
+    publish(measure(plan, options.only), beginning, out, only_json=options.json)
     return 0
 
 

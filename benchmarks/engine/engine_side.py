@@ -8,7 +8,6 @@ does that is given two threads; its answers are whole, as with one.
 
 from __future__ import annotations
 
-import datetime as dt
 from collections.abc import Sequence
 from itertools import pairwise
 from typing import Any
@@ -20,9 +19,6 @@ from benchmarks.tickets.work import (
     OUTPUTS,
     Changes,
     Points,
-    Prefixes,
-    Spans,
-    TextSpans,
 )
 from crescando.client.binder.arguments import read_template, update_template
 from crescando.client.binder.template import bind_template
@@ -161,24 +157,8 @@ class EngineSide:
 
     def points(self, work: Points) -> pa.Table:
         """Do reads of one value each."""
-        outputs = OUTPUTS if work.column == "rloc" else ("ticket_id", "document")
-        shape = self.read(f"{work.column} = ?", ["x"], outputs)
+        shape = self.read("rloc = ?", ["x"])
         return self.arrow(self.run(shape, [work.keys]))
-
-    def spans(self, work: Spans) -> pa.Table:
-        """Do reads of an origin and a range; bounds in physical units."""
-        shape = self.read(f"origin = ? and {work.column} between ? and ?", ["x", *span_sample(work.column)])
-        return self.arrow(self.run(shape, [work.keys, work.lows, work.highs]))
-
-    def prefixes(self, work: Prefixes) -> pa.Table:
-        """Do reads by the beginning of a text."""
-        shape = self.read("document like ?", ["x%"], ("ticket_id", "document"))
-        return self.arrow(self.run(shape, [[prefix + "%" for prefix in work.prefixes]]))
-
-    def text_spans(self, work: TextSpans) -> pa.Table:
-        """Do reads of a range of texts."""
-        shape = self.read("document between ? and ?", ["x", "x"], ("ticket_id", "document"))
-        return self.arrow(self.run(shape, [work.lows, work.highs]))
 
     def changes(self, work: Changes) -> int:
         """Do updates; give how many rows they changed."""
@@ -190,13 +170,6 @@ def _column(kind: DataType, values: Sequence[Any]) -> Column:
     if kind is DataType.STRING:
         return text_column(kind, values, None)
     return Column(kind, np.array(values, PHYSICAL[kind]))
-
-
-def span_sample(column: str) -> list[Any]:
-    """Give two constants of a range column's type."""
-    if column == "dep_date":
-        return [dt.date(2024, 1, 1)] * 2
-    return [dt.datetime(2024, 1, 1, tzinfo=dt.UTC)] * 2
 
 
 def arrow_of(parts: Sequence[Rows], first: int) -> pa.Table:

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import gc
-from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any, TypeVar
 
@@ -16,7 +15,6 @@ from benchmarks.tickets.generate import tickets
 from benchmarks.tickets.work import Draw
 
 R = TypeVar("R", bound=Rival)
-T = TypeVar("T")
 
 GOAL_ROWS = 1_000_000
 """Rows that the goals are about, where they do not say otherwise."""
@@ -29,25 +27,14 @@ class Plan:
     Attributes
     ----------
     rows, large_rows : int
-        Of the usual table, and of that of E7 and E8.
+        Of the usual table, and of that of E8.
     trials : int
     batches : tuple of int
-        Operations of the batches that E2 and E5 compare at.
+        Operations of the batches that E2 compares at.
     batch : int
         Operations of the other batches.
-    clients : int
-        Of E6.
-    others : tuple of int
-        Operations that share scans with the probe of E10.
-    seconds : float
-        Length of one run with clients.
-    flood : int
-        Operations of the one client in E10 that sends many.
     read_bytes : int
         Of the array whose reading shows the speed of memory; far beyond any cache.
-    slow_s : float
-        A batch that would take longer is made smaller.
-    is_full : bool
     seed : int
     """
 
@@ -56,13 +43,7 @@ class Plan:
     trials: int = 5
     batches: tuple[int, ...] = (1_000, 10_000, 50_000)
     batch: int = 10_000
-    clients: int = 1_000
-    others: tuple[int, ...] = (1, 100, 10_000)
-    seconds: float = 10.0
-    flood: int = 1_000_000
     read_bytes: int = 1 << 29
-    slow_s: float = 30.0
-    is_full: bool = True
     seed: int = 1
 
     def unjudged(self, wanted: int = GOAL_ROWS, rows: int | None = None) -> str:
@@ -71,7 +52,7 @@ class Plan:
         return "" if held == wanted else f"the target applies to {wanted:,} rows; this run has {held:,}"
 
 
-QUICK = Plan(large_rows=GOAL_ROWS, trials=3, seconds=3.0, flood=100_000, slow_s=3.0, is_full=False)
+QUICK = Plan(large_rows=GOAL_ROWS, trials=3)
 
 
 def tiny(rows: int) -> Plan:
@@ -82,13 +63,7 @@ def tiny(rows: int) -> Plan:
         trials=1,
         batches=(50, 200),
         batch=200,
-        clients=20,
-        others=(1, 20, 100),
-        seconds=0.3,
-        flood=500,
         read_bytes=1 << 24,
-        slow_s=0.5,
-        is_full=False,
     )
 
 
@@ -108,14 +83,6 @@ class Stock:
         self._engines: dict[int, EngineSide] = {}
         self._rivals: dict[type[Rival], Rival | None] = {}
         self._store: Any = None
-        self._kept: dict[str, Any] = {}
-
-    def kept(self, name: str, make: Callable[[], T]) -> T:
-        """Give what `make` once made under this name."""
-        if name not in self._kept:
-            self._kept[name] = make()
-        kept: T = self._kept[name]
-        return kept
 
     @property
     def table(self) -> pa.Table:
@@ -191,7 +158,6 @@ class Stock:
         for kind in list(self._rivals):
             self.drop(kind)
         self._engines.clear()
-        self._kept.clear()
         if self._store is not None:
             self._store.close()
             self._store = None

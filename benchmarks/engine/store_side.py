@@ -12,8 +12,7 @@ from itertools import groupby
 from typing import Any
 
 from benchmarks.peers.databases.base import Ways
-from benchmarks.tickets.work import OUTPUTS, Changes, Mixed
-from crescando import agg, col
+from benchmarks.tickets.work import OUTPUTS, Mixed
 
 WHERE = "rloc = ?"
 
@@ -26,8 +25,6 @@ class StoreSide:
         table = store.table("tickets")
         self.read = table.prepare_select(list(OUTPUTS), WHERE)
         self.set_status = table.prepare_update(WHERE, "status = ?")
-        self.add_miles = table.prepare_update(WHERE, "miles = miles + ?")
-        self.table = table
 
     def mixed(self) -> Ways:
         """Ways to do reads and updates in their order."""
@@ -65,16 +62,6 @@ class StoreSide:
             return rows
 
         return {"reads and updates, a batch of each": apart}
-
-    def changes(self, work: Changes) -> int:
-        """Do updates; give how many rows they changed."""
-        handles = self.add_miles.many(list(zip(work.deltas, work.keys, strict=True)))
-        return sum(handle.result().affected for handle in handles)
-
-    def miles(self) -> int:
-        """Give a checksum of the column that updates change."""
-        answer = self.table.aggregate(total=agg.sum(col("miles") * (col("ticket_id") % 1000)))
-        return int(answer.rows()[0][0])
 
 
 def _rows(handles: Sequence[Any], statuses: Sequence[str | None]) -> list[list[tuple[Any, ...]]]:

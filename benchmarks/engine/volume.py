@@ -1,14 +1,13 @@
-"""E7 and E8: many rows on one core, and how near a scan comes to the memory's own speed.
+"""E8: how near a scan comes to the memory's own speed.
 
 Rules of the file: operations are pending as the engine gets them and answers
-are arrays, but where texts are asked for. The speed of memory is measured in
+are arrays. The speed of memory is measured in
 the same run, on one core, by a sum over more values than any cache holds.
 """
 
 from __future__ import annotations
 
-import statistics
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
@@ -19,10 +18,9 @@ from benchmarks.engine.engine_side import EngineSide
 from benchmarks.engine.plan import Stock
 from benchmarks.report import progress
 from benchmarks.tickets.generate import tickets
-from benchmarks.tickets.work import OUTPUTS, Draw
+from benchmarks.tickets.work import Draw
 from benchmarks.verdicts import Goal, Outcome, judge, spread
 from crescando.engine.statement.operations import Operations
-from crescando.engine.statement.shape import Shape
 
 LARGE_ROWS = 6_000_000
 ARCS = 3
@@ -50,31 +48,6 @@ class Volume:
         self.draw = Draw(first, plan.seed + 2)
         self.few, self.many = min(FEW, plan.batch), min(MANY, plan.batch)
 
-    def reads(self, n: int, columns: Sequence[str] = OUTPUTS, *, in_scopes: bool = True) -> list[Operations]:
-        """Give point reads: a third of them in the scope of each arc, or all of the whole ring."""
-        keys = [(key,) for key in self.draw.points(n).keys]
-        shape = self.side.read("rloc = ?", ["x"], columns)
-        return self._in_scopes(shape, keys) if in_scopes else self.side.operations(shape, keys)
-
-    def writes(self, n: int) -> list[Operations]:
-        """Give updates, in scopes of one arc each as far as their reports go."""
-        work = self.draw.changes(n)
-        shape = self.side.update("rloc = ?", "miles = miles + ?", [1, "x"])
-        return self._in_scopes(shape, list(zip(work.deltas, work.keys, strict=True)))
-
-    def _in_scopes(self, shape: Shape, parameters: Sequence[tuple[Any, ...]]) -> list[Operations]:
-        share = -(-len(parameters) // ARCS)
-        return [
-            run
-            for place, arc in enumerate(self.side.arcs)
-            for run in self.side.operations(shape, parameters[place * share : (place + 1) * share], (arc,))
-        ]
-
-
-def _volume(stock: Stock) -> Volume:
-    """Give the large table, loaded once for both measures."""
-    return stock.kept("volume", lambda: Volume(stock))
-
 
 def _trials(stock: Stock, make: Callable[[], Any], do: Callable[[Any], Any]) -> Timing:
     """Time what is done with new operations each time; the first time is a warm-up."""
@@ -87,53 +60,6 @@ def _trials(stock: Stock, make: Callable[[], Any], do: Callable[[Any], Any]) -> 
         if turn:
             seconds.append(taken_s)
     return Timing(tuple(seconds), count)
-
-
-def e7(stock: Stock) -> Outcome:
-    """Reads and writes of 6 M rows on one core, as the paper measured them."""
-    volume = _volume(stock)
-    side = volume.side
-    names = side.schema.column_names
-    timings = {
-        "reads at 10k": _trials(stock, lambda: volume.reads(volume.many), side.rows),
-        "reads at 10k, whole ring": _trials(
-            stock, lambda: volume.reads(volume.many, in_scopes=False), side.rows
-        ),
-        "writes at 10k": _trials(stock, lambda: volume.writes(volume.many), side.affected),
-        "reads at 1k": _trials(stock, lambda: volume.reads(volume.few), side.rows),
-        "reads at 1k, whole ring": _trials(
-            stock, lambda: volume.reads(volume.few, in_scopes=False), side.rows
-        ),
-        "47 columns with texts at 10k": _trials(
-            stock, lambda: volume.reads(volume.many, names, in_scopes=False), side.arrow
-        ),
-    }
-
-    def rate(*of: str) -> float:
-        return min(timings[name].rate_s for name in of) / 1e3
-
-    why = stock.plan.unjudged(LARGE_ROWS, volume.n_rows)
-    unit = "thousand/s"
-    goals = [
-        Goal(
-            "reads at 10k", rate("reads at 10k", "reads at 10k, whole ring"), 600, 1_000, unit, unjudged=why
-        ),
-        Goal("writes at 10k", rate("writes at 10k"), 300, 500, unit, unjudged=why),
-        Goal("reads at 1k", rate("reads at 1k", "reads at 1k, whole ring"), 90, 200, unit, unjudged=why),
-        Goal("47 columns with texts", rate("47 columns with texts at 10k"), 60, 150, unit, unjudged=why),
-    ]
-    return judge(
-        goals,
-        rows=volume.n_rows,
-        threads=1,
-        arcs=ARCS,
-        timings={name: timing.told() for name, timing in timings.items()},
-        note="the slower of reads on one of three key ranges and reads on the whole ring",
-        paper=(
-            "4,500 to 5,500 reads/s and 5,500 writes/s per process (Rubberband paper, 7.3 and 7.4.1); "
-            "context only"
-        ),
-    )
 
 
 def read_bandwidth(n_bytes: int, trials: int) -> dict[str, Any]:
@@ -163,15 +89,10 @@ def read_bandwidth(n_bytes: int, trials: int) -> dict[str, Any]:
     return {"gb_s": spread(rates), "how": how}
 
 
-def bandwidth_of(stock: Stock) -> dict[str, Any]:
-    """Give the read bandwidth of this run, measured once."""
-    return stock.kept("bandwidth", lambda: read_bandwidth(stock.plan.read_bytes, max(stock.plan.trials, 3)))
-
-
 def e8(stock: Stock) -> Outcome:
     """How near a probe and a whole cycle come to reading the column, and what a second core adds."""
-    volume = _volume(stock)
-    memory = bandwidth_of(stock)
+    volume = Volume(stock)
+    memory = read_bandwidth(stock.plan.read_bytes, max(stock.plan.trials, 3))
     bandwidth = memory["gb_s"]["median"] * 1e9
     probes = _probe_seconds_per_row(stock, volume)
     probed = 8 / probes[volume.few]
@@ -275,23 +196,3 @@ def _one_and_two(stock: Stock) -> tuple[Timing, Timing]:
         assert found[0] == found[1]
     one, two = (Timing(tuple(taken), stock.plan.batch) for taken in seconds)
     return one, two
-
-
-def sweep(stock: Stock, batches: Sequence[int]) -> dict[str, Any]:
-    """Point reads at batches of many sizes, arrays in and out, on one thread; with the limit of memory."""
-    side = stock.engine()
-    bandwidth = bandwidth_of(stock)["gb_s"]["median"] * 1e9
-    shape = side.read("rloc = ?", ["x"])
-    told = {}
-    for n in batches:
-        times = []
-        for _ in range(stock.plan.trials + 1):
-            pending = side.operations(shape, [(key,) for key in stock.draw.points(n).keys])
-            times.append(timed(side.rows, pending)[0])
-        told[n] = statistics.median(times[1:])
-    return {
-        "rows": side.n_rows,
-        "cycle_s": told,
-        # Reading the four or eight bytes of the column that is tested, at the speed of memory.
-        "limit_s": {"4 bytes": 4 * side.n_rows / bandwidth, "8 bytes": 8 * side.n_rows / bandwidth},
-    }

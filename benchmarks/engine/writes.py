@@ -1,7 +1,7 @@
 """E4 and E5: reads while updates run, and updates, beside stores that have the right index.
 
 Rules of the file: E4 uses the store as its users do, down to row tuples; E5 the
-engine's interface, as E2 does, and the store beside it. Every side may give up the order of
+engine's interface, as E2 does. Every side may give up the order of
 reads among updates, which keep theirs, if that makes it faster; then the column that is
 written is compared only with those who do so too. Goals say which side does.
 """
@@ -16,21 +16,17 @@ from benchmarks.engine.contest import Timing, contest, require_equal, rows_check
 from benchmarks.engine.plan import Stock
 from benchmarks.engine.store_side import StoreSide
 from benchmarks.peers.databases.base import Ways
-from benchmarks.peers.databases.duckdb import DuckDB
 from benchmarks.peers.databases.postgres import Postgres
 from benchmarks.peers.databases.sqlite import SQLite
-from benchmarks.report import progress
 from benchmarks.tickets.work import Mixed
 from benchmarks.verdicts import Goal, Outcome, judge
 
 UPDATES = 0.1
 """Share of updates among the operations of E4."""
 
-STORE = "the store's own calls"
 
 E4_GOALS = {"sqlite": (4.0, 8.0), "postgresql": (8.0, 15.0)}
 E5_SQLITE = (10.0, 20.0)
-E5_DUCKDB = {1_000: (5.0, 8.0), 10_000: (1.8, 3.0), 50_000: (0.9, 1.2)}
 
 
 @dataclass(slots=True)
@@ -132,47 +128,21 @@ def _rate(told: Mapping[str, Any]) -> float:
 
 def e5(stock: Stock) -> Outcome:
     """Updates by a predicate that is not the key, in strict order."""
+    n, sqlite = stock.plan.batch, stock.rival(SQLite)
     engines = {"1 thread": stock.engine(1), "2 threads": stock.engine(2)}
-    store = StoreSide(stock.store())
-    rivals: list[Any] = [rival for rival in map(stock.rival, (SQLite, DuckDB)) if rival is not None]
-    ways = {rival.name: next(iter(rival.changes().items())) for rival in rivals}
-    goals, told = [], {}
-    for n in stock.plan.batches:
-        progress(f"E5: batches of {n:,}")
-        sides: dict[str, Any] = dict(engines)
-        if n <= stock.plan.batch or stock.plan.is_full:
-            sides[STORE] = store
-        sides |= {rival.name: rival for rival in rivals}
-        do: dict[str, Callable[[Any], int]] = {
-            name: ways[name][1] if name in ways else side.changes for name, side in sides.items()
-        }
-        before = {name: side.miles() for name, side in sides.items()}
-        timings = contest(do, [stock.draw.changes(n) for _ in range(stock.plan.trials + 1)], int)
-        # Sides may have been through different measures before: what counts is what is added.
-        require_equal({name: side.miles() - before[name] for name, side in sides.items()})
-        ours = max(timings[name].rate_s for name in engines)
-        told[str(n)] = {name: timing.told() for name, timing in timings.items()}
-        for name, (way, _) in ways.items():
-            told[str(n)][name] |= {"way": way, "ratio": round(ours / timings[name].rate_s, 2)}
-            if STORE in timings:
-                ratio = timings[STORE].rate_s / timings[name].rate_s
-                told[str(n)][name]["ratio_of_the_stores_calls"] = round(ratio, 2)
-        if "sqlite" in ways and n == stock.plan.batch:
-            ratio = ours / timings["sqlite"].rate_s
-            goals.append(Goal(f"sqlite, indexed, {n:,}", ratio, *E5_SQLITE, unjudged=stock.plan.unjudged()))
-        if "duckdb" in ways and n in E5_DUCKDB:
-            ratio = ours / timings["duckdb"].rate_s
-            goals.append(
-                Goal(f"duckdb, UPDATE FROM, {n:,}", ratio, *E5_DUCKDB[n], unjudged=stock.plan.unjudged())
-            )
-    goals += [
-        Goal(f"{kind.name}", None, 1.0, 1.0, unjudged=stock.skipped[kind.name])
-        for kind in (SQLite, DuckDB)
-        if kind.name in stock.skipped
-    ]
+    sides: dict[str, Any] = dict(engines)
+    do = {name: engine.changes for name, engine in engines.items()}
+    if sqlite is not None:
+        sides[sqlite.name] = sqlite
+        do[sqlite.name] = next(iter(sqlite.changes().values()))
+    before = {name: side.miles() for name, side in sides.items()}
+    timings = contest(do, [stock.draw.changes(n) for _ in range(stock.plan.trials + 1)], int)
+    require_equal({name: side.miles() - before[name] for name, side in sides.items()})
+    ratio = max(timings[name].rate_s for name in engines) / timings[sqlite.name].rate_s if sqlite else None
+    why = stock.skipped.get(SQLite.name) or stock.plan.unjudged()
     return judge(
-        goals,
+        [Goal(f"sqlite, indexed, {n:,}", ratio, *E5_SQLITE, unjudged=why)],
         payload="miles = miles + ? where rloc = ?; Python values in, counts out; equal sums at the end",
-        batches=told,
-        **stock.about(rivals),
+        timings={name: timing.told() for name, timing in timings.items()},
+        **stock.about([sqlite] if sqlite else []),
     )

@@ -1,91 +1,114 @@
-"""Benchmark the ordering layer: ``python -m benchmarks.order [--quick] [--json] [--out FILE]``.
+"""The ordering layer against other replicated logs: latency, throughput and failover.
 
-Runs three routers, minimal destinations and clients that await each put, both as separate processes
-(over mutual TLS and plain TCP) and in one process. Nothing is durable: a put is acknowledged once it
-is stable, that is, applied by all live replicas out of three. Prints a JSON object with the keys M1 to M9.
+The method is described in docs/distributed-benchmarks.md.
 """
 
 from __future__ import annotations
 
-import json
-import sys
+import argparse
+import asyncio
+import time
 from collections.abc import Sequence
-from pathlib import Path
-from typing import Any
+from statistics import median
 
-if __package__ in (None, ""):
-    # Run as a file: the repository is not on the path yet.
-    sys.path.insert(0, str(Path(__file__).resolve().parents[2]))
-
-from benchmarks.order import failover, measures
-from benchmarks.order.event_loop import loop_name, run
-from benchmarks.report import machine, out_path, parser_of, progress, publish
+from benchmarks.order.event_loop import run
+from benchmarks.order.fleet import ANSWER_S, Fleet
+from benchmarks.order.load import VALUE_BYTES, closed_loop, put
+from benchmarks.peers.base import PEERS, Peer, PeerError, PeerResult
+from benchmarks.peers.trio import WARM_UP_S, Load
+from benchmarks.report import markdown, progress
 from crescando.runtime.interpreter import tune_interpreter
 
-KEYS = tuple(f"M{number}" for number in range(1, 10))
+LOADS = ((1, 1), (1024, 1), (16, 64))
+"""The requests in flight and the writes per request."""
+HEADER = (
+    "System",
+    "One in flight, median (ms)",
+    "1,024 in flight, writes/s",
+    "Its 99th percentile (ms)",
+    "16 batches of 64, writes/s",
+    "Failover (ms)",
+)
+OURS = {"tls": "crescando, mutual TLS", "tcp": "crescando, TCP"}
 
 
-async def measure(plan: measures.Plan, wanted: Sequence[str], plot: Path) -> dict[str, Any]:
-    """Take the wanted measures, cheapest set-up first."""
+def cells(results: Sequence[Sequence[Load | PeerResult]], failover_ms: float | None) -> list[str]:
+    """Return the medians of the trials of each of `LOADS`, and the failover time."""
+    single, many, batched = results
+
+    def rate(trials: Sequence[Load | PeerResult]) -> str:
+        return f"{round(median(each.operations / each.seconds for each in trials), -2):,.0f}"
+
+    return [
+        f"{median(each.p50_ms for each in single):.2f}",
+        rate(many),
+        f"{median(each.p99_ms for each in many):,.0f}",
+        rate(batched),
+        "none" if failover_ms is None else f"{failover_ms:,.0f}",
+    ]
+
+
+async def measure_ours(tls: bool, trials: int, seconds: float) -> list[str]:
+    """Measure the ordering layer, and verify that load alone causes no election."""
+    async with Fleet(tls=tls) as fleet:
+        election, results = await fleet.check(), []
+        for in_flight, batch in LOADS:
+            await closed_loop(fleet.sender, in_flight, batch, min(seconds, WARM_UP_S))
+            results.append(
+                [await closed_loop(fleet.sender, in_flight, batch, seconds) for _ in range(trials)]
+            )
+        if await fleet.check() != election:
+            raise RuntimeError("the routers held an election although none had failed")
+        killed_s = fleet.kill_leader()
+        await asyncio.wait_for(put(fleet.sender), ANSWER_S)
+        failover_ms = 1e3 * (time.monotonic() - killed_s)
+        await fleet.check()
+    return cells(results, failover_ms)
+
+
+def measure_peer(peer: Peer, trials: int, seconds: float) -> list[str]:
+    """Measure a peer; each of its runs reads back what was acknowledged."""
+    peer.start()
+    try:
+        results = [
+            [
+                peer.run(in_flight=in_flight, payload_bytes=VALUE_BYTES, seconds=seconds, batch=batch)
+                for _ in range(trials)
+            ]
+            for in_flight, batch in LOADS
+        ]
+        return [f"{peer.name} {results[0][0].version}", *cells(results, peer.kill_leader_gap_ms())]
+    finally:
+        peer.stop()
+
+
+def main() -> int:
+    """Run the benchmark and print its table."""
+    peers = {peer.name: peer for peer in PEERS}
+    parser = argparse.ArgumentParser(prog="python -m benchmarks.order", description=__doc__)
+    parser.add_argument("--quick", action="store_true", help="run one short trial")
+    parser.add_argument("--only", nargs="+", choices=[*OURS, *peers], default=[*OURS, *peers])
+    options = parser.parse_args()
+    trials, seconds = (1, 0.2) if options.quick else (3, 1.0)
     tune_interpreter()
-    told: dict[str, Any] = {}
-    parts: dict[str, Any] = {}
-    if {"M1", "M2", "M3", "M4", "M5"} & set(wanted):
-        progress("TLS, operating-system processes")
-        parts = await measures.secure(plan)
-        told |= {key: parts[key] for key in ("M1", "M3")}
-    if "M2" in wanted:
-        progress("TCP")
-        told["M2"] = await measures.m2(plan, parts["M2"]["tls"])
-    if "M5" in wanted:
-        progress("16 destinations")
-        told["M5"] = measures.m5(parts["M5"], await measures.m5_sixteen(plan))
-    if {"M4", "M9"} & set(wanted):
-        progress("embedded")
-        tls_one = parts["M4"]["tls"] if parts else {"p50_ms": {"median": float("inf")}}
-        told |= await measures.embedded(plan, tls_one)
-    if "M6" in wanted:
-        progress("peers")
-        told["M6"] = await measures.m6(plan)
-    if "M7" in wanted:
-        progress("killed and hung leaders")
-        told["M7"] = await failover.kills(plan.kills)
-        shown = await failover.trace(3.0 if plan.is_full else 1.5)
-        plot.with_suffix(".json").write_text(json.dumps(shown) + "\n", encoding="utf-8")
-        told["M7"]["trace"] = {
-            "events": [f"{at:.2f} s {what}" for at, what in shown["events"]],
-            "rates": plot.with_suffix(".json").name,
-            "plot": failover.draw(shown, plot) or plot.name,
-        }
-    if "M8" in wanted:
-        progress(f"saturation for {plan.saturation_s:g} s")
-        told["M8"] = await failover.false_elections(plan.saturation_s)
-    return {key: told[key] for key in KEYS if key in told and key in wanted}
-
-
-def setting(plan: measures.Plan) -> dict[str, Any]:
-    """Say on what and how the measures were taken."""
-    return {
-        **machine(),
-        "loop": loop_name(),
-        "trials": plan.trials,
-        "seconds": plan.seconds,
-        "payload_bytes": measures.PAYLOAD_BYTES,
-        "durability": "none: everything is in memory",
-        "clients": "in the measuring process, one awaitable for each put",
-    }
-
-
-def main(arguments: Sequence[str] | None = None) -> int:
-    """Run the benchmark."""
-    options = parser_of("python -m benchmarks.order", __doc__, KEYS, "M").parse_args(arguments)
-    plan = measures.QUICK if options.quick else measures.Plan()
-    out = out_path(options.out, "order.json")
-    beginning = setting(plan)
-    told = run(measure(plan, options.only, out.with_name(out.stem + "-failover.png")))
-    publish(told, beginning, out, only_json=options.json)
-    return 0
+    rows, status = [], 0
+    for name in options.only:
+        if name in OURS:
+            rows.append([OURS[name], *run(measure_ours(name == "tls", trials, seconds))])
+        elif reason := peers[name].available():
+            progress(f"skipping {name}: {reason}")
+            continue
+        else:
+            try:
+                rows.append(measure_peer(peers[name], trials, seconds))
+            except PeerError as error:
+                progress(f"{name} failed: {error}")
+                status = 1
+                continue
+        progress(" | ".join(rows[-1]))
+    print(markdown(HEADER, rows))
+    return status
 
 
 if __name__ == "__main__":
-    sys.exit(main())
+    raise SystemExit(main())

@@ -89,8 +89,6 @@ class Sender(_Core):
     ----------
     me : ProcessId
     multicast : Multicast
-    creates : bool
-        Whether it also creates the table, behind its own join.
     open_max : int
         Unstable submissions with which another one is sent; what comes
         meanwhile waits and makes the next one larger.
@@ -103,7 +101,6 @@ class Sender(_Core):
         me: ProcessId,
         multicast: Multicast,
         *,
-        creates: bool = True,
         open_max: int = 2,
         batch_max: int = 1024,
     ) -> None:
@@ -113,7 +110,6 @@ class Sender(_Core):
         self.n_put = 0
         self.refusals: list[str] = []
         self._open_max, self._batch_max = open_max, batch_max
-        self._creates = creates
         self._n_config = 0
         self._keys = array("Q")
         self._payloads: list[bytes] = []
@@ -123,9 +119,7 @@ class Sender(_Core):
 
     def on_start(self, now_s: float) -> None:
         super().on_start(now_s)
-        bodies = [encode_message(Join(self.me))]
-        if self._creates:
-            bodies.append(encode_message(CreateTable(TABLE)))
+        bodies = [encode_message(Join(self.me)), encode_message(CreateTable(TABLE))]
         self.multicast.submit(
             submission(
                 [
@@ -239,21 +233,18 @@ class Sender(_Core):
 
 
 class Destination(_Core):
-    """A process that applies puts: counts them ("null"), or keeps them in a dict ("kv").
+    """A process that applies puts: keeps them in a dict, as the peers do.
 
     Attributes
     ----------
-    n_applied, n_bytes : int
-        Puts applied, and their payloads' bytes.
+    n_applied : int
     map : dict of bytes to bytes
-        The values by key ("kv").
+        The values by key.
     """
 
-    def __init__(self, me: ProcessId, multicast: Multicast, *, keeps: bool) -> None:
+    def __init__(self, me: ProcessId, multicast: Multicast) -> None:
         super().__init__(me, multicast)
-        self.keeps = keeps
         self.n_applied = 0
-        self.n_bytes = 0
         self.position: int = NO_POSITION
         self.map: dict[bytes, bytes] = {}
 
@@ -275,9 +266,7 @@ class Destination(_Core):
         if part.kind.item(0) == CONFIG:
             return
         self.n_applied += len(part)
-        self.n_bytes += len(part.payload)
-        if self.keeps:
-            self._keep(part)
+        self._keep(part)
 
     def _keep(self, part: Delivery) -> None:
         payload, known, offsets = part.payload, self.map, part.payload_offsets

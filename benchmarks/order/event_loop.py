@@ -11,13 +11,6 @@ from crescando.runtime.loop import new_event_loop
 T = TypeVar("T")
 
 
-def loop_name() -> str:
-    """Say which loop `run` takes."""
-    loop = new_event_loop()
-    loop.close()
-    return type(loop).__module__.partition(".")[0]
-
-
 def run(main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine to its end."""
     with asyncio.Runner(loop_factory=new_event_loop) as runner:

@@ -1,26 +1,19 @@
-"""The ordering path as operating-system processes on this machine, with the clients in this one.
-
-Rules of the file: every process says when it listens and when it runs, and is
-waited for; none is left behind, whatever happens (`Group` ends each by its pid).
-What was acknowledged is compared with what was applied before a run counts.
-"""
+"""Three routers and three destinations as processes on loopback, with one client in this process."""
 
 from __future__ import annotations
 
 import asyncio
 import json
-import signal
 import sys
-import time
-from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 from benchmarks.order.cores import Sender
-from benchmarks.order.embedded import Processes, assembly_of, until_ready
+from benchmarks.order.hosting import Processes, assembly_of, until_ready
 from benchmarks.order.node import transport_of
 from benchmarks.peers.lines import Lines
 from benchmarks.peers.processes import Group
+from benchmarks.peers.trio import MEMBERS
 from crescando.certificates import Authority
 from crescando.nodes.address_book import AddressBook
 from crescando.protocol.discovery import Place
@@ -30,56 +23,23 @@ from crescando.transport.sockets import SocketTransport
 from crescando.types import ProcessId
 
 ANSWER_S = 120.0
-"""A machine that does much else is slow to start a process, and to take it into the group under load."""
 ROOT = Path(__file__).resolve().parents[2]
 
 
-@dataclass(frozen=True, slots=True)
-class Shape:
-    """What a fleet consists of.
-
-    Attributes
-    ----------
-    routers, storages, replication : int
-    is_secure : bool
-        Mutual TLS 1.3 between all processes, or plain TCP.
-    keeps : bool
-        Whether destinations keep what is put ("kv") or only count it ("null").
-    election_s : float
-        Silence after which a leader is doubted.
-    """
-
-    routers: int = 3
-    storages: int = 4
-    replication: int = 3
-    is_secure: bool = True
-    keeps: bool = False
-    election_s: float = 1.0
-
-
 class Fleet:
-    """Routers and destinations as processes, and one client or more in the running event loop."""
+    """The processes, connected by mutual TLS or plain TCP. Every destination holds every key."""
 
-    def __init__(self, shape: Shape, *, clients: int = 1) -> None:
-        self.shape = shape
-        self.senders: list[Sender] = []
-        self.n_clients = clients
-        self.processes: list[Processes] = []
-        self._transports: list[SocketTransport] = []
+    sender: Sender
+
+    def __init__(self, *, tls: bool) -> None:
+        self._processes: Processes | None = None
+        self._transport: SocketTransport | None = None
         self._book = AddressBook()
         self._group = Group("order")
         self._children: dict[ProcessId, Lines] = {}
-        self._stopped: set[ProcessId] = set()
-        self._names = assembly_of(
-            routers=shape.routers, storages=shape.storages, replication=shape.replication
-        ).names
-        self._tls = str(self._group.folder) if shape.is_secure else ""
-        self._authority = Authority.create(self._group.folder) if shape.is_secure else None
-
-    @property
-    def sender(self) -> Sender:
-        """The first client."""
-        return self.senders[0]
+        self._names = assembly_of(routers=MEMBERS, storages=MEMBERS, replication=MEMBERS).names
+        self._tls = str(self._group.folder) if tls else ""
+        self._authority = Authority.create(self._group.folder) if tls else None
 
     # Beginning and end.
 
@@ -91,8 +51,7 @@ class Fleet:
             for process in everybody:
                 self._learn_address(process)
             self._introduce()
-            for number in range(self.n_clients):
-                await self._add_sender(number)
+            await self._connect()
             return self
         except BaseException:
             self.close()
@@ -104,24 +63,21 @@ class Fleet:
     def close(self) -> None:
         """End everything; raises if a client had stopped by itself."""
         try:
-            for processes in self.processes:
-                processes.stop()
+            if self._processes is not None:
+                self._processes.stop()
         finally:
-            for transport in self._transports:
-                transport.close()
+            if self._transport is not None:
+                self._transport.close()
             self._group.close()
 
-    def _spawn(self, process: ProcessId, *, is_new: bool = False) -> None:
+    def _spawn(self, process: ProcessId) -> None:
         if self._authority is not None:
             self._authority.issue(f"{process.role}/{process.node}")
         order = {
             "me": process,
-            "routers": self.shape.routers,
-            "members": [known for known in self._children if known.role == "router"] if is_new else [],
-            "storages": self.shape.storages,
-            "replication": self.shape.replication,
-            "keeps": self.shape.keeps,
-            "election_s": self.shape.election_s,
+            "routers": MEMBERS,
+            "storages": MEMBERS,
+            "replication": MEMBERS,
             "seed": len(self._children),
             "tls": self._tls,
         }
@@ -137,70 +93,32 @@ class Fleet:
 
     def _introduce(self) -> None:
         """Tell everybody where everybody listens; those that do not run yet begin."""
-        running = [process for process in self._children if process not in self._stopped]
-        for process in running:
+        for process in self._children:
             self._children[process].write(places=self._places())
-        for process in running:
+        for process in self._children:
             self._children[process].read()
 
     def _places(self) -> list[tuple[str, str, str, int]]:
         return [(place.role, place.node, place.host, place.port) for place in self._book.places()]
 
-    async def _add_sender(self, number: int) -> None:
-        me = ProcessId("client", f"c{number}", 1)
+    async def _connect(self) -> None:
+        me = ProcessId("client", "c1", 1)
         if self._authority is not None:
             self._authority.issue(f"{me.role}/{me.node}")
-        transport = transport_of(self._book, me, self._tls)
-        self._transports.append(transport)
-        processes = Processes(transport, Agenda(asyncio.get_running_loop()))
-        sender = Sender(me, Application(me, self._names.routers), creates=number == 0)
-        self.processes.append(processes)
-        self.senders.append(sender)
-        processes.run(sender)
-        await until_ready(sender)
+        self._transport = transport_of(self._book, me, self._tls)
+        self._processes = Processes(self._transport, Agenda(asyncio.get_running_loop()))
+        self.sender = Sender(me, Application(me, self._names.routers))
+        self._processes.run(self.sender)
+        await until_ready(self.sender)
 
     # What benchmarks do to it.
 
-    @property
-    def lead(self) -> ProcessId | None:
-        """The router that the client believes to lead."""
-        return self.sender.multicast.lead
-
-    def kill(self, process: ProcessId) -> float:
-        """Kill a process; gives when, on `time.perf_counter`."""
-        child = self._children.pop(process).child
-        killed_s = time.perf_counter()
-        self._group.kill(f"{process.role}-{process.node}-{process.incarnation}")
-        child.wait()
-        return killed_s
-
-    def pause(self, process: ProcessId) -> float:
-        """Stop a process as a hung machine would; gives when."""
-        self._stopped.add(process)
-        self._children[process].child.send_signal(signal.SIGSTOP)
-        return time.perf_counter()
-
-    def resume(self, process: ProcessId) -> None:
-        """Let a stopped process go on."""
-        self._children[process].child.send_signal(signal.SIGCONT)
-        self._stopped.discard(process)
-
-    async def replace(self, gone: ProcessId) -> ProcessId:
-        """Start the next life of a router that was killed, and wait until it is a member."""
-        me = ProcessId(gone.role, gone.node, gone.incarnation + 1)
-        self._spawn(me, is_new=True)
-        while not self._children[me].has_line(0.0):
-            await asyncio.sleep(0.01)
-        self._learn_address(me)
-        for process in [p for p in self._children if p not in self._stopped]:
-            self._children[process].write(places=self._places())
-            while not self._children[process].has_line(0.0):
-                await asyncio.sleep(0.002)
-            self._children[process].read()
-        async with asyncio.timeout(ANSWER_S):
-            while str(me) not in (await self.report(me))["members"]:
-                await asyncio.sleep(0.02)
-        return me
+    def kill_leader(self) -> float:
+        """Kill the lead router and return the time of the signal, on the monotonic clock."""
+        leader = self.sender.multicast.lead
+        assert leader is not None
+        del self._children[leader]
+        return self._group.kill(f"{leader.role}-{leader.node}-{leader.incarnation}")
 
     async def report(self, process: ProcessId) -> dict[str, Any]:
         """Ask a process how it stands, without stopping the loop."""
@@ -212,16 +130,16 @@ class Fleet:
 
     async def reports(self) -> dict[ProcessId, dict[str, Any]]:
         """Ask every running process how it stands."""
-        return {p: await self.report(p) for p in list(self._children) if p not in self._stopped}
+        return {p: await self.report(p) for p in list(self._children)}
 
-    async def check(self) -> dict[ProcessId, dict[str, Any]]:
-        """Raise unless all that was put was applied on as many destinations as there are copies."""
+    async def check(self) -> int:
+        """Raise unless every destination applied every put once; return the number of the latest election."""
+        self.sender.check()
         reports = await self.reports()
-        faults = [f"{process}: {fault}" for process, told in reports.items() for fault in told["faults"]]
-        if faults:
+        if faults := [f"{process}: {fault}" for process, each in reports.items() for fault in each["faults"]]:
             raise RuntimeError("; ".join(faults))
-        applied = sum(told["applied"] for process, told in reports.items() if process.role == "storage")
-        n_put = sum(sender.n_put for sender in self.senders)
-        if applied != self.shape.replication * n_put:
-            raise RuntimeError(f"{n_put} puts, {self.shape.replication} copies, {applied} applied")
-        return reports
+        for process in self._names.storages:
+            applied, keys = reports[process]["applied"], reports[process]["keys"]
+            if not applied == keys == self.sender.n_put:
+                raise RuntimeError(f"{process} applied {applied} of {self.sender.n_put} puts, to {keys} keys")
+        return max(each.get("attempt", 0) for each in reports.values())

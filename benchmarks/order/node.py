@@ -11,14 +11,13 @@ import asyncio
 import json
 import random
 import sys
-import time
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
 from benchmarks.order.cores import Destination
-from benchmarks.order.embedded import Processes, assembly_of
 from benchmarks.order.event_loop import run
+from benchmarks.order.hosting import Processes, assembly_of
 from crescando.nodes.address_book import AddressBook
 from crescando.process import ProcessCore
 from crescando.protocol import codec as wire
@@ -49,27 +48,19 @@ def _core(order: dict[str, Any]) -> ProcessCore:
         routers=order["routers"],
         storages=order["storages"],
         replication=order["replication"],
-        election_s=order["election_s"],
     )
     if me.role == "router":
-        members = tuple(ProcessId(*member) for member in order["members"])
-        return assembly.router(me, random.Random(order["seed"]), routers=members)
+        return assembly.router(me, random.Random(order["seed"]))
     multicast = Application(me, assembly.names.routers)
-    return Destination(me, multicast, keeps=order["keeps"])
+    return Destination(me, multicast)
 
 
 def _report(core: ProcessCore, faults: list[str]) -> dict[str, Any]:
-    report: dict[str, Any] = {"cpu_s": time.process_time(), "faults": faults}
+    report: dict[str, Any] = {"faults": faults}
     if isinstance(core, Router):
-        broadcast = core.broadcast
-        report |= {
-            "is_leader": broadcast.is_leader,
-            "attempt": broadcast.ballot.attempt,
-            "learned": broadcast.learned,
-            "members": [str(member) for member in broadcast.membership.members],
-        }
+        report["attempt"] = core.broadcast.ballot.attempt
     if isinstance(core, Destination):
-        report |= {"applied": core.n_applied, "bytes": core.n_bytes, "keys": len(core.map)}
+        report |= {"applied": core.n_applied, "keys": len(core.map)}
     return report
 
 

@@ -172,13 +172,10 @@ class Trio(ABC):
     def kill_leader_gap_ms(self) -> float | None:
         """Kill the leader (SIGKILL); give the time until a survivor acknowledges a write sent after it.
 
-        The processes are started anew afterwards, so that the next run meets three.
+        Only two members remain, so `start` must precede another run.
         """
         gap_s = self.gap_s()
-        if gap_s is None:
-            return None
-        self.start()
-        return gap_s * 1e3
+        return None if gap_s is None else gap_s * 1e3
 
     def warm_up(self, in_flight: int, payload: bytes, batch: int) -> None:
         """Load the peer as it is about to be measured."""

@@ -20,7 +20,6 @@ class Parquet(Side):
     """A folder of files; nothing waits for a disk."""
 
     name = "Parquet"
-    lacks = "no process to talk to: written and read by the tasks themselves; files, so no updates, no keys"
 
     def open(self) -> None:
         self._folder = Path(tempfile.mkdtemp(prefix="bench-parquet-", dir=memory_folder(ROOM_BYTES)))

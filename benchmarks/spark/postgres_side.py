@@ -8,8 +8,6 @@ table's pages. Java's driver is Debian's.
 from __future__ import annotations
 
 import io
-import os
-import subprocess
 from collections.abc import Iterator
 from itertools import pairwise
 from pathlib import Path
@@ -27,7 +25,6 @@ if TYPE_CHECKING:
 
 DRIVER = Path("/usr/share/java/postgresql.jar")
 DRIVER_PACKAGE = "libpostgresql-jdbc-java"
-INSTALL_S = 300
 ROOM_BYTES = 6 << 30
 ROWS_AT_ONCE = 10_000
 """Rows in one batch of inserts, and fetched at a time."""
@@ -45,40 +42,21 @@ _TYPES = {
 }
 
 
-def driver() -> str:
-    """Make sure that Java's driver is there; give "" or why it is not.
-
-    Debian's package is installed if this is the root of a Debian.
-    """
-    if not DRIVER.exists() and os.geteuid() == 0:
-        for command in (["apt-get", "update"], ["apt-get", "install", "-y", DRIVER_PACKAGE]):
-            try:
-                subprocess.run(
-                    [*command, "-q"],
-                    env={**os.environ, "DEBIAN_FRONTEND": "noninteractive"},
-                    capture_output=True,
-                    timeout=INSTALL_S,
-                    check=False,
-                )
-            except (OSError, subprocess.TimeoutExpired):
-                break
-    return "" if DRIVER.exists() else f"{DRIVER} was not found; apt-get install {DRIVER_PACKAGE}"
-
-
 def postgres_unavailable() -> str:
     """Give "" if PostgreSQL can be a peer here, else why not."""
     try:
         import psycopg  # noqa: F401
     except ImportError as error:
         return f"{error}; pip install '.[bench-spark]'"
-    return unavailable() or driver()
+    if not DRIVER.exists():
+        return f"{DRIVER} was not found; apt-get install {DRIVER_PACKAGE}"
+    return unavailable()
 
 
 class Jdbc(Side):
     """Spark's own source, tuned: inserts of many rows, large batches and fetches."""
 
-    name = "JDBC"
-    lacks = "no TLS, one copy, two transactions, no key; nothing waits for a disk"
+    name = "PostgreSQL, JDBC"
 
     def open(self) -> None:
         (self._port,) = free_ports(1)
@@ -102,9 +80,6 @@ class Jdbc(Side):
         n_pages = self._link.execute("select pg_relation_size('tickets') / 8192").fetchone()[0]
         cuts = [n_pages * part // TASKS for part in range(TASKS)] + [2**32 - 1]
         return [f"ctid >= '({a},0)' and ctid < '({b},0)'" for a, b in pairwise(cuts)]
-
-    def pids(self) -> dict[str, list[int]]:
-        return {"PostgreSQL": [self._server.pid]}
 
     def close(self) -> None:
         link, server = self.__dict__.pop("_link", None), self.__dict__.pop("_server", None)
@@ -131,8 +106,7 @@ class Jdbc(Side):
 class Copy(Jdbc):
     """What one writes by hand: each task speaks COPY, in CSV that Arrow makes and reads."""
 
-    name = "COPY"
-    lacks = "written by hand for this table; no TLS, one copy, two transactions, no key"
+    name = "PostgreSQL, `COPY`"
 
     def load(self, frame: DataFrame) -> None:
         conninfo = self._server.conninfo

@@ -1,8 +1,7 @@
 """The contract of a side: something that Spark can load a frame into and extract it from.
 
 Rules of the file: a load is over when everything is there for others to read; an
-extract is over when Spark has had every value of every row. What a side does not
-promise, it says itself.
+extract is over when Spark has had every value of every row.
 """
 
 from __future__ import annotations
@@ -24,15 +23,12 @@ class Side:
     Attributes
     ----------
     name : str
-    lacks : str
-        What it does not do.
     spark : SparkSession
     schema : StructType
         Of the rows that are to be loaded.
     """
 
     name: ClassVar[str]
-    lacks: ClassVar[str]
 
     def __init__(self, spark: SparkSession, schema: Any) -> None:
         self.spark = spark
@@ -52,10 +48,6 @@ class Side:
     def extract(self) -> DataFrame:
         """Give a frame of all rows; timed, with a sink that takes every value and keeps none."""
         raise NotImplementedError
-
-    def pids(self) -> dict[str, list[int]]:
-        """Give processes of its own, by what they do."""
-        return {}
 
     def close(self) -> None:
         """End and remove everything; harmless when there is nothing."""

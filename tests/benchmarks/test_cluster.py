@@ -1,104 +1,43 @@
-"""The benchmark of a whole cluster: tiny runs of each measure, and answers that make a run invalid."""
-
-from __future__ import annotations
-
-import json
-from collections.abc import Iterator
-from types import SimpleNamespace
-
 import pytest
 
-pytest.importorskip("cryptography")
-
-from benchmarks.cluster.plan import KINDS, WRITES, tiny
-from benchmarks.cluster.rates import LAYERS, Table
-from benchmarks.cluster.world import World
-from crescando.runtime.metering import Meter
+import crescando
+from benchmarks.cluster.__main__ import HEADER, Plan, measure, summarize
+from benchmarks.cluster.workloads import KEY, WORKLOADS, Tickets
+from tests.scale import full_only
 
 
-@pytest.fixture(scope="module")
-def world() -> Iterator[World]:
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setenv("CRESCANDO_KERNELS", "numpy")
-        with World(tiny()) as world:
-            yield world
+def test_the_ceiling_is_that_of_the_busiest_server_after_its_idle_load():
+    micros = {"r1": 2, "r2": 10, "r3": 4, "s1": 4, "s2": 8, "u1": 0, "client": 50}
+    costs, idle = {name: each / 1e6 for name, each in micros.items()}, dict.fromkeys(micros, 0.0)
+
+    cells = ["10.0", "3.0", "6.0", "8.0", "50.0", "10,000", "100,000–100,000", "leader"]
+    assert summarize(10_000, costs, idle, "r2") == cells
+    assert summarize(10_000, costs, idle | {"s2": 0.6}, "r2")[-2:] == ["15,000–50,000", "storage"]
 
 
+def test_wrong_results_invalidate_a_run():
+    with crescando.open() as store:
+        tickets = Tickets(store, 200)
+        assert {tickets.run(workload._replace(call_size=8), 0.0) for workload in WORKLOADS.values()} == {32}
+        tickets.verify()
+
+        tickets.table.update(None, "miles = miles + 1").result()
+        with pytest.raises(AssertionError, match="row count and sum"):
+            tickets.verify()
+
+        tickets.counts[KEY].update(list(tickets.counts[KEY]))
+        for name in ("Key write", "Key read, basic"):
+            with pytest.raises(AssertionError, match=r"matched \d+ rows, not"):
+                tickets.run(WORKLOADS[name]._replace(call_size=8), 0.0)
+
+
+@full_only
 @pytest.mark.slow
-def test_every_kind_has_a_rate_a_wait_and_a_cost(world: World) -> None:
-    table = Table(world, "tickets", world.plan.rows)
-    table.measure_rates()
-    table.measure_waits()
-    table.check()
+def test_real_processes_yield_a_row_for_each_workload(monkeypatch):
+    monkeypatch.setenv("CRESCANDO_KERNELS", "numpy")
+    clusters = []
+    rows = [dict(zip(HEADER, row, strict=True)) for row in measure(3, Plan(500, 1, 0.1), clusters)]
 
-    told = [table.c1(), table.c2(), table.c3()]
-
-    json.dumps(told)
-    assert told[0]["ok"] is None, "a tiny run is no verdict"
-    assert set(told[0]["rates_s"]) == set(KINDS)
-    assert all(rate["median"] > 0 for rate in told[0]["rates_s"].values())
-    assert all(0 < told[1]["waits_ms"][kind]["p50_ms"]["median"] < float("inf") for kind in KINDS)
-    for cost in told[2]["shares"].values():
-        assert sum(cost.get(layer, 0.0) for layer in LAYERS) == pytest.approx(1, abs=0.01)
-        assert cost["us"] > 0
-    assert told[2]["shares"][WRITES]["engine"] > 0
-    assert told[2]["shares"][WRITES]["ordering"] > 0
-
-
-@pytest.mark.slow
-def test_a_write_that_is_not_in_the_table_makes_the_run_invalid(world: World) -> None:
-    table = Table(world, "lossy", 500)
-    table._closed(WRITES, 0.1)
-    table._total += 1
-
-    with pytest.raises(AssertionError, match="were changed"):
-        table.check()
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize("kind", ["basic", WRITES])
-def test_an_answer_with_another_number_of_rows_makes_the_run_invalid(world: World, kind: str) -> None:
-    table = Table(world, f"wrong_{kind}", 500)
-    told = world.folder / f"wrong_{kind}.json"
-    told.write_text(json.dumps({key: n + 1 for key, n in json.loads(told.read_text()).items()}))
-    world.ask(do="learn", table=table.name, keys=str(told))
-
-    with pytest.raises(RuntimeError, match=r"\w+ has \d+ rows"):
-        table._closed(kind, 0.1)
-
-
-def test_a_meter_counts_each_layer_without_those_below_it(monkeypatch):
-    clock = SimpleNamespace(ns=0)
-    monkeypatch.setattr("crescando.runtime.metering.thread_time_ns", lambda: clock.ns)
-    monkeypatch.setattr("crescando.runtime.metering.process_time_ns", lambda: clock.ns)
-
-    def spend(ms):
-        clock.ns += ms * 1_000_000
-
-    def flush():
-        spend(20)
-        below.flush()
-
-    def fail():
-        spend(1)
-        raise ValueError("bad")
-
-    below = SimpleNamespace(flush=lambda: spend(10))
-    above = SimpleNamespace(flush=flush, on_message=fail)
-    meter = Meter()
-    meter.watch("roles", above)
-    meter.watch("ordering", below)
-
-    for _ in range(3):
-        above.flush()
-    with pytest.raises(ValueError, match="bad"):
-        above.on_message()
-    spend(5)
-    assert meter.counters() == {
-        "cpu_roles_ms": 61,
-        "cpu_ordering_ms": 30,
-        "cpu_transport_ms": 5,
-        "cpu_all_ms": 96,
-    }
-    meter.scanning(lambda: spend(7))()
-    assert meter.counters()["cpu_engine_ms"] == 7
+    assert [row["Operation"] for row in rows] == list(WORKLOADS)
+    assert all(float(row["Storage, busiest (µs)"]) > 0 for row in rows)
+    assert clusters[0][:2] == ["3", "500"]

@@ -6,7 +6,6 @@ import json
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 import pytest
@@ -21,7 +20,7 @@ from benchmarks.engine.contest import (
 )
 from benchmarks.engine.engine_side import EngineSide
 from benchmarks.engine.plan import GOAL_ROWS, QUICK, Plan
-from benchmarks.peers.databases.base import Rival, exploded, hex_buckets
+from benchmarks.peers.databases.base import Rival
 from benchmarks.report import table
 from benchmarks.tickets.generate import tickets, value_bytes
 from benchmarks.tickets.work import Draw
@@ -154,37 +153,20 @@ def test_only_the_size_that_a_goal_is_about_is_judged() -> None:
     assert Plan(rows=GOAL_ROWS - 1).unjudged()
 
 
-def test_ranges_are_cut_into_keys_that_cover_them() -> None:
-    assert exploded(["x", "y"], [1, 5], [3, 5]) == ([0, 0, 0, 1], ["x", "x", "x", "y"], [1, 2, 3, 5])
-    assert hex_buckets(["00fe1", "ab000"], ["0101f", "ab0ff"], 3) == ([0, 0, 1], ["00f", "010", "ab0"])
-
-
-def test_drawn_ranges_meet_rows() -> None:
-    rows = tickets(2_000)
-    draw = Draw(rows, 4)
-
-    spans, texts = draw.text_spans(40), draw.prefixes(40)
-    documents = np.array(sorted(rows["document"].to_pylist()))
-    for low, high in zip(spans.lows, spans.highs, strict=True):
-        assert 1 <= np.searchsorted(documents, high, "right") - np.searchsorted(documents, low) <= 3
-    assert all(any(document.startswith(text) for document in documents) for text in texts.prefixes)
-    assert len(set(draw.changes(40).keys)) == 40
-
-
 def test_peers_that_are_missing_are_skipped_by_name_and_not_judged(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     for rival in Rival.__subclasses__():
         monkeypatch.setattr(rival, "available", lambda self: f"no {self.name} here")
 
-    engine.main(["--rows", "500", "--only", "E1", "E5", "--out", str(tmp_path / "engine.json")])
+    engine.main(["--rows", "500", "--only", "E2", "E5", "--out", str(tmp_path / "engine.json")])
 
     told = json.loads((tmp_path / "engine.json").read_text(encoding="utf-8"))
     assert "polars is skipped: no polars here" in capsys.readouterr().err
-    for key in ("E1", "E5"):
+    for key, peer in (("E2", "polars"), ("E5", "sqlite")):
         assert told[key]["ok"] is None
-        assert told[key]["skipped"]["duckdb"] == "no duckdb here"
-        assert any(goal["not_judged"] == "no duckdb here" for goal in told[key]["goals"].values())
+        assert told[key]["skipped"][peer] == f"no {peer} here"
+        assert all(goal["not_judged"] == f"no {peer} here" for goal in told[key]["goals"].values())
 
 
 @pytest.mark.slow

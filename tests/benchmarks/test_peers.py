@@ -21,6 +21,7 @@ from benchmarks.peers.nats import NatsLane
 from benchmarks.peers.processes import Group
 from benchmarks.peers.redis import RedisLane
 from benchmarks.peers.trio import Load, Trio
+from tests.scale import full_only
 
 ROOT = Path(__file__).parents[2]
 EXIT_LIMIT_MS = 120_000
@@ -46,6 +47,7 @@ def wait_exit(pid: int) -> bool:
         os.close(handle)
 
 
+@full_only
 @pytest.mark.slow
 @pytest.mark.parametrize("peer", PEERS, ids=lambda peer: peer.name)
 def test_peer_applies_what_it_acknowledges_and_leaves_nothing(peer: Peer) -> None:

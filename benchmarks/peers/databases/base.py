@@ -16,9 +16,6 @@ import pyarrow as pa
 Ways = Mapping[str, Callable[[Any], Any]]
 """Ways to do a batch, by name; each gives the same answer."""
 
-THREADS = 2
-"""What rivals that use threads get."""
-
 
 class Rival:
     """One rival, without rows until `load`.
@@ -56,24 +53,3 @@ class Rival:
 
     def close(self) -> None:
         """Free everything; harmless when there is nothing."""
-
-
-def hex_buckets(lows: list[str], highs: list[str], digits: int) -> tuple[list[int], list[str]]:
-    """Cut ranges of hexadecimal texts into the beginnings that they touch: (operation, beginning) pairs."""
-    ops, keys = [], []
-    for op, (low, high) in enumerate(zip(lows, highs, strict=True)):
-        for number in range(int(low[:digits], 16), int(high[:digits], 16) + 1):
-            ops.append(op)
-            keys.append(f"{number:0{digits}x}")
-    return ops, keys
-
-
-def exploded(keys: list[str], lows: list[int], highs: list[int]) -> tuple[list[int], list[str], list[int]]:
-    """Give one (operation, key, value) for each whole number of each range."""
-    triples = [
-        (op, key, value)
-        for op, (key, low, high) in enumerate(zip(keys, lows, highs, strict=True))
-        for value in range(low, high + 1)
-    ]
-    ops, names, values = zip(*triples, strict=True) if triples else ((), (), ())
-    return list(ops), list(names), list(values)

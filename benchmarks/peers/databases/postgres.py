@@ -15,7 +15,7 @@ import pyarrow.csv
 
 from benchmarks.peers.databases.base import Rival, Ways
 from benchmarks.peers.databases.postgres_server import PostgresServer, unavailable
-from benchmarks.tickets.work import OUTPUTS, Changes, Mixed
+from benchmarks.tickets.work import OUTPUTS, Mixed
 
 FIVE = ", ".join(OUTPUTS)
 ONE = f"select {FIVE} from tickets where rloc = %s"
@@ -167,27 +167,6 @@ class Postgres(Rival):
             return answers
 
         return {"unnest": listed, "ANY": matched, f"{CONNECTIONS} connections, pipelines": spread_out}
-
-    def changes(self) -> Ways:
-        """Ways to do updates, in one transaction."""
-
-        def many(work: Changes) -> int:
-            with self._links[0].transaction(), self._links[0].cursor() as cursor:
-                cursor.executemany(
-                    "update tickets set miles = miles + %s where rloc = %s",
-                    list(zip(work.deltas, work.keys, strict=True)),
-                )
-                return int(cursor.rowcount)
-
-        return {"executemany": many}
-
-    def miles(self) -> int:
-        """Give a checksum of the column that updates change."""
-        return int(self._run_sql("select sum(miles::numeric * (ticket_id % 1000)) from tickets"))
-
-    def n_bytes(self) -> int:
-        """What the table takes, indices included."""
-        return int(self._run_sql("select pg_total_relation_size('tickets')"))
 
 
 def _pipelined(link: Any, operations: Sequence[tuple[str, str | None]]) -> list[list[Any]]:

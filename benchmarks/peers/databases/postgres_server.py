@@ -124,37 +124,11 @@ class PostgresServer:
 
         self._group.wait_until(answers, "answer of PostgreSQL")
 
-    def add_standbys(self, n: int) -> None:
-        """Start servers that follow this one, and let it wait for what they are to have applied.
-
-        Its settings must allow that; sessions wait that set `synchronous_commit` to ``remote_apply``.
-        """
-        for number in range(1, n + 1):
-            data = f"standby{number}"
-            link = f"{self.conninfo} application_name={data}"
-            folder = str(self._group.folder / data)
-            self._call("pg_basebackup", "-D", folder, "-d", link, "-R", "-c", "fast", "-X", "stream")
-            self._serve(data, self._port + number)
-        with self.connect() as link:
-            link.execute(f"alter system set synchronous_standby_names = '{n} (*)'")
-            link.execute("select pg_reload_conf()")
-
-            def in_step() -> bool:
-                sql = "select count(*) from pg_stat_replication where sync_state = 'sync'"
-                return bool(link.execute(sql).fetchone() == (n,))
-
-            self._group.wait_until(in_step, "standbys in step")
-
     def connect(self) -> Any:
         """Give a connection of psycopg, each statement of which is a transaction."""
         import psycopg
 
         return psycopg.connect(self.conninfo, autocommit=True)
-
-    @property
-    def pid(self) -> int:
-        """The server's process, which starts one for each connection."""
-        return self._servers[0].pid
 
     def close(self) -> None:
         """End the server and remove what it kept; harmless when there is nothing."""

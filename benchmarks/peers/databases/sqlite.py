@@ -146,8 +146,3 @@ class SQLite(Rival):
     def miles(self) -> int:
         """Give a checksum of the column that updates change."""
         return int(self._base.execute("select sum(miles * (ticket_id % 1000)) from tickets").fetchone()[0])
-
-    def n_bytes(self) -> int:
-        """What the pages take, index included."""
-        pages = self._base.execute("pragma page_count").fetchone()[0]
-        return int(pages * self._base.execute("pragma page_size").fetchone()[0])
