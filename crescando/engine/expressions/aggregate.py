@@ -139,6 +139,8 @@ class Accumulator:
         self._values: list[Value] = []
         self._n_pending = 0
         self._n_reduced = 0
+        self._may_repeat = False
+        """Whether a group may have two equal values."""
 
     @property
     def n_entries(self) -> int:
@@ -177,6 +179,20 @@ class Accumulator:
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
+    def add_distinct(self, groups: I64, value: Value) -> None:
+        """Add values that differ within each group, also from earlier calls; for `keeps_values` only."""
+        may_repeat = self._may_repeat
+        kept = slice(None) if value.valid is None else value.valid.nonzero()[0]
+        values = one_zero(Value(value.type, value.data[kept], pool=value.pool))
+        self._hold(groups[kept], np.zeros(0, np.uint8), np.zeros(0, np.int64), values)
+        self._may_repeat = may_repeat
+
+    def add_whole_floats(self, sums: I64) -> None:
+        """Add the sums of floats that are integers."""
+        limb, shift = divmod(FLOAT_SCALE, _LIMB)
+        self.add_digits((sums & _MASK) << shift, limb)
+        self.add_digits((sums >> _LIMB) << shift, limb + 1)
+
     def add_totals(self, counts: I64, sums: I64 | None) -> None:
         """Add the number of values in each group, and their integer sum."""
         self._emit(counts, _COUNT, 0)
@@ -209,6 +225,7 @@ class Accumulator:
 
     def join(self, others: Accumulator, first: int) -> None:
         """Add the entries of another accumulator, whose group 0 has the number `first` here."""
+        self._may_repeat |= others._may_repeat or bool(self.n_entries and others.n_entries)
         self._groups.extend(groups + first for groups in others._groups)
         self._limbs.extend(others._limbs)
         self._digits.extend(others._digits)
@@ -217,9 +234,10 @@ class Accumulator:
         if self._n_pending > max(_PENDING_MIN, 2 * self._n_reduced):
             self._reduce()
 
-    def renumber(self, numbers: I64) -> None:
+    def renumber(self, numbers: I64, *, merges: bool = True) -> None:
         """Give groups new numbers: group i becomes ``numbers[i]``, or is dropped if that is below 0."""
         drops = np.count_nonzero(numbers < 0)
+        self._may_repeat |= merges
         for place, piece in enumerate(self._groups):
             group = numbers[piece]
             self._groups[place] = group
@@ -259,6 +277,7 @@ class Accumulator:
             self._digits.append(digit)
         else:
             self._values.append(value)
+            self._may_repeat = True
         self._n_pending += len(group)
 
     def _emit(self, digits: NDArray[Any], limb: int, first: int) -> None:
@@ -321,8 +340,11 @@ class Accumulator:
         groups = np.concatenate(self._groups)
         if self.keeps_values:
             whole = concatenate(self._values, [len(piece.data) for piece in self._values])
-            rows = self._chosen(groups, int(groups.max()) + 1, whole)
-            rows = rows[np.argsort(groups[rows], kind="stable")]
+            if self._may_repeat or self._function != "count_distinct":
+                rows = self._chosen(groups, int(groups.max()) + 1, whole)
+                rows, self._may_repeat = rows[np.argsort(groups[rows], kind="stable")], False
+            else:
+                rows = np.argsort(groups, kind="stable")
             self._groups, self._values = [groups[rows]], [whole.take(rows)]
             self._n_reduced = len(rows)
         else:

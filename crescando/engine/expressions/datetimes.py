@@ -8,6 +8,7 @@ may trap; results outside the years 1 to 9999 are errors.
 from __future__ import annotations
 
 from collections.abc import Callable
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -28,6 +29,7 @@ from crescando.schema import DataType
 DAY_US = 86_400_000_000
 _UNIT_US = {"day": DAY_US, "hour": 3_600_000_000, "minute": 60_000_000, "second": 1_000_000}
 _UNIT_MONTHS = {"year": 12, "quarter": 3, "month": 1}
+_TABLE_ROWS_MIN = 256
 
 Array = NDArray[Any]
 Raised = tuple[Array, Errors | None]
@@ -75,16 +77,29 @@ def truncate(unit: str, kind: DataType, data: Array) -> Array:
     """Return the start of a unit of `TRUNC_UNITS`; weeks start on Monday."""
     if unit in _UNIT_US and kind.is_timestamp:
         wide: I64 = data.astype(np.int64, copy=False)
-        return wide - wide % _UNIT_US[unit]
+        return wide // _UNIT_US[unit] * _UNIT_US[unit]
     days = _days(kind, data)
     if unit == "week":
         days = _monday(days)
     elif unit != "day":
-        year, month, _ = civil(days)
-        days = days_of(year, month - (month - 1) % _UNIT_MONTHS[unit])
+        days = _by_day(partial(_first_day, _UNIT_MONTHS[unit]), days)
     if kind is DataType.DATE:
         return days.astype(np.int32)
     return days * DAY_US
+
+
+def _by_day(function: Callable[[I64], I64], days: I64) -> I64:
+    """Apply a function once per day of the range, if that has far fewer days than there are rows."""
+    if len(days) >= _TABLE_ROWS_MIN and 4 * ((last := int(days.max())) - (first := int(days.min()))) < len(
+        days
+    ):
+        return function(np.arange(first, last + 1)).take(days - first)
+    return function(days)
+
+
+def _first_day(n_months: int, days: I64) -> I64:
+    year, month, _ = civil(days)
+    return days_of(year, month - (month - 1) % n_months)
 
 
 def _monday(days: I64) -> I64:
@@ -113,7 +128,7 @@ _DATE_FIELDS: dict[str, Callable[[I64], I64]] = {
 def extract(part: str, kind: DataType, data: Array) -> I64:
     """Give a part of a date or timestamp; the day of the week counts from Sunday = 0."""
     if part in _DATE_FIELDS:
-        return _DATE_FIELDS[part](_days(kind, data))
+        return _by_day(_DATE_FIELDS[part], _days(kind, data))
     if part == "epoch":
         return _days(kind, data) * DAY_US + _time_of_day(kind, data)
     seconds: I64 = data.astype(np.int64, copy=False) % DAY_US // 1_000_000

@@ -205,7 +205,7 @@ class Grouping:
         numbers = np.full(len(places), -1)
         numbers[order] = order if keeps_operations and not self._n_keys else np.arange(len(order))
         for accumulator in self._accumulators:
-            accumulator.renumber(numbers)
+            accumulator.renumber(numbers, merges=False)
         if self._n_keys and self._operations:
             self._operations = [self._owners()[order]]
             self._keys = (

@@ -111,8 +111,11 @@ def _tester(width: int, form: str = "integers") -> Any:
             for lane in range(0, 64, n):
                 at = builder.add(arguments[0], _WORD(lane * width))
                 if width == 3:
-                    packed = _load(builder, at, ir.VectorType(ir.IntType(8), 3 * n))
-                    padded = _shuffle(builder, packed, [3 * i + j for i in range(n) for j in (0, 0, 1, 2)])
+                    # A whole register is loaded, for the last numbers together with the bytes before them.
+                    back = n if lane + n == 64 else 0
+                    packed = _load(builder, builder.sub(at, _WORD(back)), ir.VectorType(ir.IntType(8), 64))
+                    lanes = [back + 3 * i + j for i in range(n) for j in (0, 0, 1, 2)]
+                    padded = _shuffle(builder, packed, lanes)
                     numbers = builder.ashr(builder.bitcast(padded, vector), ir.Constant(vector, [8] * n))
                 elif form == "floats":
                     numbers = _float_keys(

@@ -63,6 +63,7 @@ THRESHOLDS: tuple[tuple[Any, str, tuple[Any, ...]], ...] = (
     (index, "_COVER_MIN", (1, 4, 1 << 16)),
     (index, "_SPREAD_MAX", (1, 64, 1 << 21)),
     (match, "_CROSS_ROWS_MAX", (0, 3, 512)),
+    (match, "_RUN_PAIRS_MIN", (1, 1_024)),
     (match, "_SAMPLE_OPERATIONS", (1, 64)),
     (order, "WINDOW_PAIRS", (1, 9, 1 << 18)),
     (order, "WINDOW_OPERATIONS", (1, 3, 2048)),

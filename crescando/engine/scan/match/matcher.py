@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from copy import copy
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 import numpy as np
 
@@ -43,6 +44,9 @@ POINT_BLOCK_ROWS = 1 << 20
 
 _CROSS_ROWS_MAX = 512
 """Up to so many rows, one evaluation over rows times operations beats one per operation."""
+
+_RUN_PAIRS_MIN = 1_024
+"""This many pairs of one operation are evaluated apart, since constants then need not be gathered."""
 
 _SAMPLE_OPERATIONS = 64
 
@@ -132,10 +136,19 @@ def filter_pairs(
     if not terms:
         yield Matched(rows, operations, None)
         return
-    mask, errors = satisfied(terms, Frame(source, constants, rows, operations, evaluator))
-    kept = (mask if errors is None else mask | (errors != 0)).nonzero()[0]
-    if len(kept):
-        yield Matched(rows, operations, errors).pick(kept)
+    runs: list[tuple[slice, I64 | int]] = [(slice(None), operations)]
+    if len(rows) >= _RUN_PAIRS_MIN:
+        changes = operations[1:] != operations[:-1]
+        if (np.count_nonzero(changes) + 1) * _RUN_PAIRS_MIN <= len(rows):
+            bounds = [0, *(changes.nonzero()[0] + 1).tolist(), len(rows)]
+            runs = [(slice(start, stop), int(operations[start])) for start, stop in pairwise(bounds)]
+    for run, chosen in runs:
+        some = Matched(rows[run], operations[run], None)
+        frame = Frame(source, constants, some.rows, chosen, evaluator)
+        mask, some.errors = satisfied(terms, frame)
+        kept = (mask if some.errors is None else mask | (some.errors != 0)).nonzero()[0]
+        if len(kept):
+            yield some.pick(kept)
 
 
 class Matcher:

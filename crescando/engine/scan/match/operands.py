@@ -26,8 +26,8 @@ from crescando.engine.scan.match.domains import Domain
 from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 
-ADDEND_MAX, ADDENDS_MAX = 1 << 58, 16
-"""Within these bounds, integers can be added in any order without overflow."""
+ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
+"""So many integers below these bounds can be added in any order without overflow, or without rounding."""
 
 SETS_PER_TABLE = 32
 
@@ -177,9 +177,10 @@ class Patterns:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Sum:
-    """Integer columns (by id) and terms, each added or subtracted; narrow columns are not widened."""
+    """Columns (by id) and terms with integer values, each added or subtracted; see `ADDENDS_MAX`."""
 
     addends: tuple[tuple[int | Bound, bool], ...]
+    bound: int
 
     def load(self, source: Shared) -> Loaded:
         """See `Operand.load`."""
@@ -187,13 +188,14 @@ class Sum:
         valid: Mask | None = None
         doubtful: Mask | None = None
         for addend, is_negated in self.addends:
-            narrow = _narrow(source.source, addend) if isinstance(addend, int) else None
+            narrow = _narrow(source.source, addend, self.bound) if isinstance(addend, int) else None
             if narrow is None:
                 value = source.column(addend) if isinstance(addend, int) else addend.on(source)
                 numbers, offset, known, failing = value.data, 0, value.valid, _failing(value)
+                numbers = numbers.astype(np.int64) if value.type.is_float else numbers
                 largest = max(int(numbers.max()), -int(numbers.min()))
-                if largest >= ADDEND_MAX:
-                    large = (numbers >= ADDEND_MAX) | (numbers <= -ADDEND_MAX)
+                if largest >= self.bound:
+                    large = (numbers >= self.bound) | (numbers <= -self.bound)
                     failing = large if failing is None else failing | large
                 if failing is not None:
                     doubtful = failing if doubtful is None else doubtful | failing
@@ -214,13 +216,13 @@ class Sum:
         return (total, base, 1, bits, 0), doubtful
 
 
-def _narrow(source: Source, column_id: int) -> tuple[NDArray[Any], int, Mask | None, int] | None:
+def _narrow(source: Source, column_id: int, bound: int) -> tuple[NDArray[Any], int, Mask | None, int] | None:
     """Return a narrow column's offsets, their base, its validity and a bound on the offsets."""
     lane = source.segment.data[column_id] if isinstance(source, Block) else None
     if not isinstance(source, Block) or not isinstance(lane, Narrowed):
         return None
-    if lane.scale != 1 or abs(lane.base) + (1 << 8 * lane.width) >= min(
-        ADDEND_MAX, 1 << 8 * lane.dtype.itemsize - 1
+    if abs(lane.scale) != 1 or abs(lane.base) + (1 << 8 * lane.width) >= min(
+        bound, 1 << 8 * lane.dtype.itemsize - 1
     ):
         return None
     rows, bits = slice(source.start, source.stop), source.segment.valid.get(column_id)

@@ -13,6 +13,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
+from crescando.engine.columns.frame_of_reference import Narrowed
 from crescando.engine.columns.sort_keys import I64, Mask, key_intervals
 from crescando.engine.expressions import string_cost
 from crescando.engine.expressions.constants import Constants
@@ -32,6 +33,7 @@ from crescando.engine.scan.match.operands import Bound, Lookup, Operand, Pattern
 from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.engine.storage.table import Table
 from crescando.engine.validate import columns_of, parameters_in
+from crescando.schema import DataType
 
 STRING_BYTES_MAX = 256
 """Functions of a column with a longer string are left to the evaluator, which can be cancelled sooner."""
@@ -341,33 +343,38 @@ class Compiler:
             yield step
 
     def _linear(self, term: Term, is_negated: bool) -> Step | None:
-        """Return a comparison of integer sums, with all parameters moved to one side."""
-        if (
-            not isinstance(term, Apply)
-            or term.op not in _LINEAR
-            or not all(x.type.is_integer for x in term.args)
-        ):
+        """Return a comparison of sums of whole numbers, with all parameters moved to one side."""
+        if not isinstance(term, Apply) or term.op not in _LINEAR:
             return None
         addends = [*_addends(term.args[0], False), *_addends(term.args[1], True)]
         left = [(each, sign) for each, sign in addends if not isinstance(each, Parameter)]
         if not left or not 2 <= len(addends) <= operands.ADDENDS_MAX:
             return None
+        if not all(each.type.is_integer or self._is_whole(each) for each, _ in addends):
+            return None
+        has_floats = any(each.type.is_float for each, _ in addends)
+        bound = operands.WHOLE_FLOAT_MAX if has_floats else operands.INTEGER_MAX
         right, valid = np.zeros(self._n, np.int64), np.ones(self._n, np.bool_)
         for each, is_subtracted in addends:
             if isinstance(each, Parameter):
                 value = self._constants.scalar(each)
-                numbers = value.data.astype(np.int64)
-                if ((numbers >= operands.ADDEND_MAX) | (numbers <= -operands.ADDEND_MAX)).any():
+                if not all(-bound < x < bound for x in (value.data.min().item(), value.data.max().item())):
                     return None
+                numbers = value.data.astype(np.int64)
                 right, valid = right + numbers if is_subtracted else right - numbers, valid & value.known()
         # Stands for the sum in keys and costs; it is never evaluated.
-        whole = Apply(f"sum {[sign for _, sign in left]}", tuple(each for each, _ in left), term.args[0].type)
+        whole = Apply(
+            f"sum {[sign for _, sign in left]}",
+            tuple(each for each, _ in left),
+            DataType.FLOAT64 if has_floats else DataType.INT64,
+        )
 
         def operand(operation: int) -> Operand:
             return operands.Sum(
                 tuple(
                     (x.column if isinstance(x, ColumnRef) else self._bound(x, operation), s) for x, s in left
-                )
+                ),
+                bound,
             )
 
         def emit() -> Code:
@@ -378,6 +385,16 @@ class Compiler:
 
         each_cost = sum(0.3 if isinstance(x, ColumnRef) else self._row_cost(x) for x, _ in left)
         return Step(len(self._variants(whole)) * each_cost + 2 * TEST_COST * self._n, emit)
+
+    def _is_whole(self, term: Term) -> bool:
+        """Whether a term is a float column or parameter that holds only whole numbers."""
+        if term.type is not DataType.FLOAT64 or isinstance(term, Apply):
+            return False
+        if isinstance(term, Parameter):
+            numbers = self._constants.scalar(term).data
+            return bool((numbers == np.trunc(numbers)).all())
+        lanes = (each.data[term.column] for each in self._table.all_segments() if each.n_rows)
+        return all(isinstance(lane, Narrowed) and lane.scale == -1 for lane in lanes)
 
     def _truths(self, term: Term, is_negated: bool) -> Code:
         hoisted = self._hoisted(term, self._registry.shared)
@@ -456,7 +473,11 @@ def _listed(term: Term) -> Parameter | None:
 
 
 def _addends(term: Term, is_subtracted: bool) -> Iterator[tuple[Term, bool]]:
-    if isinstance(term, Apply) and term.op in ("+", "-") and all(each.type.is_integer for each in term.args):
+    if (
+        isinstance(term, Apply)
+        and term.op in ("+", "-")
+        and (term.type.is_integer or term.type is DataType.FLOAT64)
+    ):
         yield from _addends(term.args[0], is_subtracted)
         yield from _addends(term.args[1], is_subtracted != (term.op == "-"))
     else:

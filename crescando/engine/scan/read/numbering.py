@@ -10,10 +10,10 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.kernels.plain import I32
 from crescando.engine.kernels.query_sets import number_cells, number_keys
 
-CELLS_MAX = 1 << 22
-"""Combinations are looked up directly while this many cells, or `CELLS_PER_ROW`, cover their range."""
+CELLS_MAX = 1 << 23
+"""Combinations are looked up directly while this many cells, and `CELLS_PER_ROW`, cover their range."""
 
-CELLS_PER_ROW = 32
+CELLS_PER_ROW = 128
 
 _NULL = 1 << 30
 """Marks the parent of a NULL in the hash table."""

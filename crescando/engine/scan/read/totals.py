@@ -26,7 +26,7 @@ from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.shape import Aggregate
 
 SLOTS_MAX = 1 << 19
-"""With more slots or distinct values, the totals move into the `Grouping`, which bounds their number."""
+"""With more slots, or eight times the distinct values, the totals move into the `Grouping`."""
 
 CELLS_MAX = 1 << 21
 """The limit on the groups of a block times its bitmaps and fields."""
@@ -123,7 +123,10 @@ class Totals:
     def _slots(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> I64:
         # Computed strings come with a new dictionary each time, and codes of two cannot be compared.
         pools: list[object] = [each.pool for each in (*keys, *values) if each is not None]
-        if pools != self._pools or self._n_slots + sum(x.size for x in self._distinct.values()) > SLOTS_MAX:
+        if (
+            pools != self._pools
+            or self._n_slots + sum(x.size for x in self._distinct.values()) // 8 > SLOTS_MAX
+        ):
             self.flush()
             self._pools, self._numberings = pools, [Numbering() for _ in keys]
         if not keys:
@@ -159,7 +162,7 @@ class Totals:
                 self._field((index, _NULLS))[:] += np.bincount(slots, minlength=self._n_slots)
                 continue
             _, firsts = self._distinct.setdefault(index, Numbering()).number(slots, self._n_slots, value)
-            self._accumulators[index].add(slots[firsts], self._n_slots, value.take(firsts))
+            self._accumulators[index].add_distinct(slots[firsts], value.take(firsts))
 
     def flush(self) -> None:
         """Move everything into the grouping."""

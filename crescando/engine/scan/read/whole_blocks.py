@@ -262,6 +262,10 @@ class _Cells:
         if function == "count" or (is_sum and fits):
             counts, sums = (each[slots] for each in self._reduce(column, reducing.totals))
             found.add_totals(counts, None if function == "count" else sums + counts * encoded.base)
+        elif is_sum and encoded.scale == -1:
+            counts, sums = (each[slots] for each in self._reduce(column, reducing.totals))
+            found.add_totals(counts, None)
+            found.add_whole_floats(sums)
         elif function in ("min", "max") and encoded.is_narrow:
             low, high = (each[slots] for each in self._reduce(column, reducing.extremes))
             groups = (low <= high).nonzero()[0]

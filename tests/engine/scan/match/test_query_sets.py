@@ -52,7 +52,7 @@ class Statements:
         rng, col, op = self.rng, self.col, self.rng.choice(OPERATORS)
         name, (a, b) = rng.choice([*VALUES]), map(col, rng.sample(INTEGERS, 2))
         word, small = col(rng.choice(["name", "code"])), range(-3, 1_000, 7)
-        match rng.randrange(13):
+        match rng.randrange(14):
             case 0 | 1 | 2:
                 return apply(op, col(name), self.given(*VALUES[name]))
             case 3:
@@ -78,6 +78,11 @@ class Statements:
             case 10:
                 real = apply("*", col(rng.choice(["cents", "real", "odd"])), a)
                 return apply(op, real, rng.choice([self.given(FLOAT64, [0.0, 19.99, np.nan]), col("cents")]))
+            case 12:
+                shifted = apply(
+                    rng.choice("+-"), a, self.given(FLOAT64, rng.choice([[0.0, -1.0, 3.0], [0.5], [2.0**53]]))
+                )
+                return apply(op, col("whole"), shifted)
             case 11:
                 filled = apply("coalesce", col("few"), self.given(INT64, [0, 9]))
                 return apply(op, filled, self.given(FLOAT64, [0.0, 2.5, -np.inf]))

@@ -28,6 +28,7 @@ COLUMNS = {
     "far": (INT64, range(2**55, 2**55 + 9)),
     "edge": (INT64, [2**63 - 1, 2**63 - 2, -(2**63)]),
     "cents": (DataType.FLOAT64, [-0.07, 0.0, 0.1, 19.99]),
+    "whole": (DataType.FLOAT64, [-70_000.0, -1.0, 0.0, 3.0, 2.0**30]),
     "real": (DataType.FLOAT64, [5e-324, -1e300, 1e300, 1 / 3]),
     "odd": (DataType.FLOAT32, [np.nan, np.inf, -1.5]),
     "price": (DataType.decimal(9, 2), range(-50, 50)),
