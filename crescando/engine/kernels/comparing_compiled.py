@@ -6,7 +6,7 @@ wrappers keep the arrays alive, and no load reaches beyond the requested rows.
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 import numpy as np
@@ -40,7 +40,7 @@ _NONE, _SOME, _EVERY = range(3)
 """Which of the representable numbers pass a test."""
 
 _OPTIONS: dict[str, Any] = {"cache": True, "nogil": True, "error_model": "numpy"}
-_intrinsic: Any = intrinsic
+_intrinsic: Callable[[Any], Any] = intrinsic
 _ONE, _ALL = np.uint64(1), ~np.uint64(0)
 _NO_BITMAPS: U64 = np.zeros((0, 0), np.uint64)
 _INDEX, _WORD = ir.IntType(32), ir.IntType(64)

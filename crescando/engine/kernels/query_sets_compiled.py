@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from functools import partial
 from typing import Any
 
@@ -18,7 +18,7 @@ from crescando.engine.kernels.lanes import count_bits
 from crescando.engine.kernels.query_sets import HASH_KEY, HASH_PARENT, NO_MINIMUM, U32
 
 _kernel = partial(njit, cache=True, nogil=True, boundscheck=False, error_model="numpy")
-_intrinsic: Any = intrinsic
+_intrinsic: Callable[[Any], Any] = intrinsic
 _variable: Any = cgutils.alloca_once_value
 _ONE = np.uint64(1)
 
