@@ -57,6 +57,11 @@ class Grouping:
         self.counts = np.zeros(n_operations, np.int64) if only_counts else None
         """The rows of each read if it is an ungrouped count(*), which needs no accumulator."""
 
+    @property
+    def n_entries(self) -> int:
+        """The number of groups and partial states that are held."""
+        return self._n_groups + sum(each.n_entries for each in self._accumulators)
+
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
         """Add rows.
 

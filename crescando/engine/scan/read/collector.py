@@ -108,6 +108,12 @@ class Reader:
         """The group's reads."""
         return self._group.members
 
+    @property
+    def held(self) -> tuple[int, int]:
+        """The number of rows, groups and partial states collected so far, and of the values of each."""
+        sinks = (self._rows, self._grouping, self._totals)
+        return sum(each.n_entries for each in sinks if each is not None), len(self._terms)
+
     def cancel(self, wanted: Collection[tuple[ProcessId, int]]) -> None:
         """Forget reads, by sender and number: they get no answer, not even a failure."""
         members = self.members

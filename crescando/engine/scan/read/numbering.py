@@ -36,7 +36,7 @@ class Numbering:
         parents, self._n_rows = np.require(parents, np.int64, ("C", "W")), self._n_rows + len(data)
         nulls = None if value.valid is None or value.valid.all() else (~value.valid).nonzero()[0]
         keys = np.require(data, np.int64, ("C", "W")) if nulls is None else data.astype(np.int64)
-        if self._table is None and len(keys):
+        if len(keys):
             self._cover(n_parents, int(data.min()), int(data.max()))
         if self._table is None:
             if nulls is not None:
@@ -50,21 +50,24 @@ class Numbering:
         return numbers, firsts
 
     def _cover(self, n_parents: int, low: int, high: int) -> None:
-        """Extend the cells to some more parents and keys, or change to a hash table."""
-        if self._n_parents:
-            if n_parents <= self._n_parents and self._low <= low and high <= self._high:
-                return
+        """Make the cells cover some more parents and keys if they can; otherwise use a hash table."""
+        if not self._n_parents:
+            self._low, self._high, self._n_parents = low, high, n_parents
+        elif n_parents > self._n_parents or low < self._low or high > self._high:
             # Leave room, so that few extensions are needed.
-            room = (self._high - self._low) // 2
-            low = self._low if low >= self._low else low - room
-            high = self._high if high <= self._high else high + room
-            n_parents = self._n_parents if n_parents <= self._n_parents else n_parents + n_parents // 2
-        n_cells = n_parents * (high - low + 2)
-        if n_cells > min(CELLS_MAX, CELLS_PER_ROW * self._n_rows) or max(high, -low) >= 1 << 62:
-            self._cells = self._cells[:0].copy()
-            self._rehash(max(1 << 10, 1 << (8 * self.size).bit_length()))
+            room = (self._high - self._low) // 4
+            self._low = self._low if low >= self._low else low - room
+            self._high = self._high if high <= self._high else high + room
+            self._n_parents = self._n_parents if n_parents <= self._n_parents else n_parents + n_parents // 2
+        elif self._table is None:
             return
-        self._low, self._high, self._n_parents = low, high, n_parents
+        n_cells, low = self._n_parents * (self._high - self._low + 2), self._low
+        if n_cells > min(CELLS_MAX, CELLS_PER_ROW * self._n_rows) or max(self._high, -low) >= 1 << 62:
+            if self._table is None:
+                self._cells = np.zeros(0, np.int32)
+                self._rehash(max(1 << 10, 1 << (8 * self.size).bit_length()))
+            return
+        self._table = None
         self._cells, self.size = np.full(n_cells, -1, np.int32), 0
         for parents, keys in self._known:
             self._look_up(parents & ~_NULL, np.where(parents & _NULL, low - 1, keys))

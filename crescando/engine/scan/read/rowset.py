@@ -106,6 +106,11 @@ class AllRows:
         self._pieces.append(_Piece(operations, values, block, rows))
         self._n_pending += len(operations)
 
+    @property
+    def n_entries(self) -> int:
+        """The number of rows that are held."""
+        return self._n_pending
+
     def join(self, others: AllRows) -> None:
         """Add the rows that were found elsewhere, behind ours."""
         self._pieces.extend(others._pieces)

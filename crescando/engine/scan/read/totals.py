@@ -58,6 +58,11 @@ class Totals:
         self._distinct: dict[int, Numbering] = {}
         self._accumulators = [accumulator_of(each) for each in self._aggregates]
 
+    @property
+    def n_entries(self) -> int:
+        """The number of slots and distinct values that are held."""
+        return self._n_slots + sum(each.size for each in self._distinct.values())
+
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
         """Add pairs; see `Grouping.add`."""
         # With few slots, the kernel for exact float sums is faster than splitting them into fields.

@@ -200,6 +200,7 @@ def scale_down(monkeypatch, seed):
         (programs, "_CALL_COST", [0.0, 4e4]),
         (programs, "PATTERN_COST", [0.0, 25.0]),
         (numbering, "CELLS_MAX", [0, 200, 1 << 22]),
+        (numbering, "CELLS_PER_ROW", [1, 128]),
         (programs, "LIST_MAX", [0, 32]),
         (programs, "LOOKUP_COST", [0.0, 0.7]),
         (operands, "SETS_PER_TABLE", [3, 32]),
