@@ -1,8 +1,9 @@
 """Runs the statements of one desk: the plan cache, retries after schema changes, and worker threads.
 
-A statement that is one operation is sent by the caller. For ``sql_nowait``, any other runs in a worker.
-Those that write, or need a fresh catalog, share one queue, and later statements join it until it is empty, so
-that a session reads its own writes. Between BEGIN and its end, statements go to the transaction's desk.
+A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
+and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
+later statements join it until it is empty, so that a session reads its own writes. Between BEGIN and its end,
+statements go to the transaction's desk.
 """
 
 from __future__ import annotations
@@ -31,6 +32,7 @@ from crescando.client.serializable.retry import finish, retrying
 from crescando.client.sql.control import control_verb
 from crescando.client.sql.ddl import plan_ddl
 from crescando.client.sql.insert import Insert
+from crescando.client.sql.joins import Scheduler, SharedJoin, plan_join
 from crescando.client.sql.literals import lift
 from crescando.client.sql.one_state import run_in_one_state
 from crescando.client.sql.parsing import Parsed, parse
@@ -67,7 +69,7 @@ def plan_statement(context: Context) -> Plan:
         return (Insert if tree.key == "insert" else Change)(context, tree)
     if tree.key not in ("select", "union", "intersect", "except", "subquery", "values"):
         raise context.parsed.error(tree, "syntax error: expected SELECT, INSERT, UPDATE or DELETE")
-    return plan_query(context, tree)
+    return plan_join(context, tree) or plan_query(context, tree)
 
 
 class _PlanLines(Answer, frozen=True, eq=False, gc=False):
@@ -132,6 +134,7 @@ class Executor:
         # The interpreter waits for a session's pending writes, but not for queries or uncommitted work.
         self._queue = Workers(1, "crescando-sql", is_daemon=desk.home is not desk)
         self._readers = Workers(READERS, "crescando-sql-read", is_daemon=True)
+        self._joins = Scheduler(desk.home)
         self._is_closed = False
 
     @property
@@ -148,7 +151,7 @@ class Executor:
             run.may_change = True
             return self._blocking(run, control)
         run = Run(self._begun or self._desk, seconds)
-        return self._blocking(run, partial(self._retrying, text, run, partial(_execute, run, params)))
+        return self._blocking(run, partial(self._retrying, text, run, partial(self._execute, run, params)))
 
     def run_many(self, text: str, params_list: Iterable[Params], timeout_s: float | None) -> int:
         """Execute a write for each set of parameters, atomically; see `Session.sql_many`."""
@@ -231,7 +234,7 @@ class Executor:
                     return plan.submit(desk, params)
                 # In a transaction, a query must not see the writes that follow it.
                 if not plan.is_write and desk.home is desk:
-                    return self._read(desk, text, detached(params))
+                    return self._query(desk, text, detached(params), plan)
             except StatementError as error:
                 if not _may_be_stale(error):
                     raise
@@ -251,6 +254,8 @@ class Executor:
         """Wait for the workers, then cancel what is left."""
         closing, self._is_closed = Run(self._desk, timeout_s), True
         for pending in (self._queued, self._reading):
+            if pending is self._reading:  # A join may still move on to a reader.
+                self._joins.close(closing)
             wait(pending.copy(), closing.left_s)
             for run in pending.copy().values():
                 run.cancel()
@@ -279,12 +284,16 @@ class Executor:
         if not form.is_planned:
             with suppress(StatementError, RecursionError):
                 shared = plan_statement(Context(self._desk.home, parse(lifted[0]), catalog)).guard_names()
-                if isinstance(shared, Operation) and shared.is_immediate:
+                if isinstance(shared, SharedJoin) or (isinstance(shared, Operation) and shared.is_immediate):
                     form.plan = shared
             form.is_planned = True
         if form.plan is None:
             return None
-        plan = _Lifted(form.plan, text, lifted[1], catalog)
+        plan: Plan
+        if isinstance(form.plan, SharedJoin):
+            plan = form.plan.with_literals(text, lifted[1])
+        else:
+            plan = _Lifted(form.plan, text, lifted[1], catalog)
         if hash(text) in form.recent.copy():
             self._desk.remember(text, plan)
         form.recent.append(hash(text))
@@ -324,8 +333,24 @@ class Executor:
         if plan.is_immediate:
             return run.track(plan.submit(run.desk, params))
         if plan.is_write or run.desk.home is not run.desk:
-            return _execute(run, params, plan)
-        return run.track(self._read(run.desk, text, params))
+            return self._execute(run, params, plan)
+        return run.track(self._query(run.desk, text, params, plan))
+
+    def _execute(self, run: Run, params: Params, plan: Plan) -> Any:
+        if plan.is_immediate:
+            return plan.run(run, params)
+        if isinstance(plan, SharedJoin):
+            return self._joins.run(plan, run, params)
+        run.is_ddl = plan.is_write and not isinstance(plan, Write)
+        subqueries = plan.subplans()
+        if len(subqueries) > 1:
+            return run_in_one_state(plan, subqueries, run, params)
+        return plan.run(run, params)
+
+    def _query(self, desk: Desk, text: str, params: Params, plan: Plan) -> Any:
+        if isinstance(plan, SharedJoin):
+            return self._joins.submit(plan, params, partial(self._read, desk, text, params))
+        return self._read(desk, text, params)
 
     def _read(self, desk: Desk, text: str, params: Params) -> StatementHandle:
         return self._defer(
@@ -352,14 +377,6 @@ class Executor:
         future.add_done_callback(pending.pop)
         pool.submit(future, partial(action, run))
         return handle
-
-
-def _execute(run: Run, params: Params, plan: Plan) -> Any:
-    if plan.is_immediate:
-        return plan.run(run, params)
-    run.is_ddl = plan.is_write and not isinstance(plan, Write)
-    subqueries = plan.subplans()
-    return run_in_one_state(plan, subqueries, run, params) if len(subqueries) > 1 else plan.run(run, params)
 
 
 class UnbatchableError(StatementError):

@@ -1,7 +1,8 @@
 """Replaces literals by parameters, so that statements which differ only in constants share a plan.
 
-Only whole operands of comparisons, BETWEEN, LIKE, IN and SET are replaced, and only in the SET and WHERE
-clauses of a statement without subqueries. Any other literal can decide a type, an ordinal or an output name.
+Only whole operands of comparisons, BETWEEN, LIKE, IN and SET are replaced, and only in SET, WHERE and ON
+clauses. Any other literal can decide a type, an ordinal or an output name. So can one in a subquery among the
+outputs, but only single operations and shared joins use the result, and they have no such subquery.
 """
 
 from __future__ import annotations
@@ -16,12 +17,12 @@ from crescando.errors import StatementError
 _VERB = re.compile(r"\s*+(?:select|update|delete)\b", re.IGNORECASE | re.ASCII)
 _LITERAL = re.compile(rf"-?{_NUMBER}|(?:(?:date|timestamp)\s*+)?{_STRING}", re.IGNORECASE)
 _ONE = f"(?:{_LITERAL.pattern})"
-_END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning)\b))"
+_END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning|join|inner|left)\b))"
 _PART = re.compile(
     rf"(?P<operands>(?:[=<>]|like\s)\s*+{_ONE}{_END}|between\s++{_ONE}\s++and\s++{_ONE}{_END}"
     rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
-    r"|(?P<start>(?:where|set)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
-    r"|(?P<refused>(?:select|join|filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
+    r"|(?P<start>(?:where|set|join)\b)|(?P<nested>select\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
+    r"|(?P<refused>(?:filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
     rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{_STRING}|"[^"]*+"',
     re.IGNORECASE,
 )
@@ -43,17 +44,17 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
         return " ? "
 
     pieces: list[str] = []
-    at, is_active, is_ended = 0, False, False
+    at, is_active, is_ended, is_query = 0, False, False, verb[0][-1] in "tT"
     try:
         for part in _PART.finditer(text, verb.end()):
             kind = part.lastgroup
-            if kind == "refused":
+            if kind == "refused" or (kind == "nested" and not is_query):
                 return None
-            if kind == "stop":
-                is_active, is_ended = False, True
+            if kind in ("stop", "nested"):
+                is_active, is_ended = False, is_ended or kind == "stop"
             elif kind == "start":
                 # In a query, SET can only be a name.
-                is_active |= not is_ended and (part[0].lower() == "where" or verb[0][-1] in "eE")
+                is_active |= not is_ended and not (is_query and part[0].lower() == "set")
             elif kind and is_active:
                 pieces += text[at : part.start()], _LITERAL.sub(replace, part[0])
                 at = part.end()

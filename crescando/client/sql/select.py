@@ -56,7 +56,7 @@ from crescando.protocol.requests import ReadOutcome, Request
 from crescando.types import Position
 
 _AGGREGATE = "aggregate_"
-"""Prefix of the calls that stand for aggregates until `_Groups` replaces them by columns."""
+"""Prefix of the calls that stand for aggregates until `GroupClauses` replaces them by columns."""
 
 _LIMIT = Placeholder("\0limit")
 
@@ -70,12 +70,13 @@ _ANALYTIC = frozenset({
 
 def plan_query(context: Context, node: Node) -> Plan:
     """Plan a query. Its syntax alone selects the path, so a mistake never causes a fallback."""
-    if node.key != "select" or any(_is_analytic(each) for each in node.walk() if each is not node):
+    if node.key != "select" or any(is_analytic(each) for each in node.walk() if each is not node):
         return _Analytic(context, node)
     return _Scan(context, node) if node.args.get("from_") else _Constants(context, node)
 
 
-def _is_analytic(node: Node) -> bool:
+def is_analytic(node: Node) -> bool:
+    """Return whether a node is syntax that one read cannot evaluate."""
     if node.key == "anonymous":
         return node.this in analytic.FUNCTIONS and node.this not in AGGREGATES
     if node.key == "distinct":
@@ -95,23 +96,22 @@ class _Analytic(Plan):
         return self._query.explain(run.desk, params)
 
 
-class _Select(Scope):
+class Select(Scope):
     """The clauses of a SELECT as expressions over its table's columns."""
 
     def __init__(self, context: Context, node: Node) -> None:
         args = node.args
         super().__init__(context.parsed, context.catalog, args["from_"].this if args.get("from_") else None)
-        self._only(
-            node, "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
-        )
+        self.items: list[tuple[str, Expr]] = []
+        clauses = "expressions", "distinct", "from_", "where", "group", "having", "order", "limit", "offset"
+        self._only(node, *clauses, *self._other_clauses(node))
         if not node.expressions:
             raise self._refusal(node, "SELECT needs at least one output column")
         self.node = node
         self.is_distinct = bool(args.get("distinct"))
-        self.items: list[tuple[str, Expr]] = []
         self.items = self.outputs(node.expressions)
-        self.where = self.clause(node, "where")
-        if self.where is not None and _has_aggregate(self.where):
+        self.where = self._where(node)
+        if self.where is not None and has_aggregate(self.where):
             raise self._refusal(args["where"], "aggregates are not allowed in WHERE; use HAVING")
         self.group_by = self._group_by(args["group"]) if args.get("group") else []
         self.having = self.clause(node, "having")
@@ -121,9 +121,21 @@ class _Select(Scope):
             self.order_by = list(map(self._ordering, args["order"].expressions))
         self.bounds = self._row_count(args.get("offset")), self._row_count(args.get("limit"))
         terms = [*(term for _, term in self.items), *(each.term for each in self.order_by)]
-        self.is_grouped = bool(self.group_by) or self.having is not None or any(map(_has_aggregate, terms))
+        self.is_grouped = bool(self.group_by) or self.having is not None or any(map(has_aggregate, terms))
+
+    def _other_clauses(self, node: Node) -> tuple[str, ...]:
+        """Translate the clauses that only a subclass supports, and return their names."""
+        return ()
+
+    def _where(self, node: Node) -> Expr | None:
+        return self.clause(node, "where")
+
+    def primary_key(self, column: str) -> Sequence[str]:
+        """Return the primary key of a column's table."""
+        return self.schema.primary_key
 
     def expression(self, node: Node) -> Expr:
+        """See `Scope.expression`."""
         function = node.this if node.key == "filter" else node
         if function.key != "anonymous" or function.this not in AGGREGATES:
             return super().expression(node)
@@ -141,11 +153,12 @@ class _Select(Scope):
         term = Literal(1) if args[0].key == "star" else self.expression(args[0])
         if function is not node:
             term = call("case", self.clause(node, "expression"), term, None)
-        if _has_aggregate(term):
+        if has_aggregate(term):
             raise self._refusal(node, "aggregates cannot be nested")
         return call(_AGGREGATE + name, term)
 
     def column(self, qualifier: str, identifier: Node) -> Expr:
+        """Return a column of the table, or else an output."""
         is_column = qualifier or resolve(name_of(self.parsed, identifier), self.names) in self.names
         aliased = None if is_column else self._output(identifier)
         return super().column(qualifier, identifier) if aliased is None else aliased
@@ -170,14 +183,14 @@ class _Select(Scope):
     def _group_by(self, node: Node) -> list[Expr]:
         self._only(node, "expressions", "all")
         if node.args.get("all") and not node.expressions:
-            return [term for _, term in self.items if not _has_aggregate(term)]
+            return [term for _, term in self.items if not has_aggregate(term)]
         items = [
             each
             for item in node.expressions
             for each in (item.expressions if item.key == "tuple" else [item])
         ]
         keys = [self._key(each, "GROUP BY") for each in items]
-        if not keys or any(map(_has_aggregate, keys)):
+        if not keys or any(map(has_aggregate, keys)):
             raise self._refusal(node, "GROUP BY takes one or more expressions without aggregates")
         return keys
 
@@ -202,12 +215,13 @@ def _sees_rows(node: Node) -> bool:
     return node.key in ("where", "group") or (node.key == "anonymous" and node.this in AGGREGATES)
 
 
-def _has_aggregate(term: Expr) -> bool:
+def has_aggregate(term: Expr) -> bool:
+    """Return whether an expression of a `Select` contains an aggregate."""
     is_aggregate = isinstance(term, Call) and term.op.startswith(_AGGREGATE)
-    return is_aggregate or any(map(_has_aggregate, term.children()))
+    return is_aggregate or any(map(has_aggregate, term.children()))
 
 
-def _bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | None]:
+def row_bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | None]:
     """Evaluate OFFSET and LIMIT."""
     offset, limit = (constant(term, values, "LIMIT or OFFSET") for term in terms)
     for clause, count in (("OFFSET", offset), ("LIMIT", limit)):
@@ -216,10 +230,10 @@ def _bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | None]:
     return offset or 0, limit
 
 
-class _Groups:
+class GroupClauses:
     """The keys and aggregates that a grouped or DISTINCT query reads, and what the client makes of them."""
 
-    def __init__(self, select: _Select) -> None:
+    def __init__(self, select: Select) -> None:
         self.names = tuple(name for name, _ in select.items)
         outputs = [term for _, term in select.items]
         self.keys = {repr(key): key for key in (select.group_by if select.is_grouped else outputs)}
@@ -240,7 +254,7 @@ class _Groups:
         if not self.keys and not self.aggregates:
             self.aggregates[""] = AggregateCall("count", None)
 
-    def _lifted(self, term: Expr, select: _Select) -> Expr:
+    def _lifted(self, term: Expr, select: Select) -> Expr:
         """Rewrite an expression over rows as one over groups, whose columns are named by their `repr`."""
         name = repr(term)
         if isinstance(term, (Literal, Placeholder)):
@@ -250,7 +264,7 @@ class _Groups:
         if isinstance(term, Membership):
             return Membership(self._lifted(term.term, select), term.values)
         if isinstance(term, ColumnName):
-            key = select.schema.primary_key
+            key = select.primary_key(term.name)
             if not key or any(repr(ColumnName(each)) not in self.keys for each in key):
                 uses = (
                     x
@@ -321,11 +335,11 @@ class _Scan(Operation):
 
     def __init__(self, context: Context, node: Node) -> None:
         super().__init__(context, node)
-        select = _Select(context, node)
+        select = Select(context, node)
         self.schema, self._bounds = select.schema, select.bounds
-        self._groups = groups = _Groups(select) if select.is_grouped or select.is_distinct else None
+        self._groups = groups = GroupClauses(select) if select.is_grouped or select.is_distinct else None
         is_fixed = all(isinstance(term, Literal) for term in select.bounds)
-        offset, limit = _bounds(select.bounds, Values()) if is_fixed else (0, None)
+        offset, limit = row_bounds(select.bounds, Values()) if is_fixed else (0, None)
         if groups is None:
             template = self._rows_template(select)
             if node.args.get("limit"):
@@ -344,7 +358,7 @@ class _Scan(Operation):
         is_fixed = is_fixed and set(self._binding.keys) == set(self.keys)
         self._finish = self._finisher(Values(), offset, limit) if is_fixed else None
 
-    def _rows_template(self, select: _Select) -> Template:
+    def _rows_template(self, select: Select) -> Template:
         self._n_outputs = len(select.items)
         self._order: tuple[tuple[int, bool], ...] = ()
         # Output names are hidden from the sort keys, which are already resolved.
@@ -364,7 +378,7 @@ class _Scan(Operation):
         if self._finish is not None:
             return self._binding.request(params), self._finish
         values = self.values(params)
-        offset, limit = _bounds(self._bounds, values)
+        offset, limit = row_bounds(self._bounds, values)
         values[_LIMIT.key] = _wanted(offset, limit)
         return self._binding.request(values), self._finisher(values, offset, limit)
 
@@ -391,8 +405,8 @@ class _Constants(Plan):
 
     def __init__(self, context: Context, node: Node) -> None:
         super().__init__(context)
-        select = _Select(context, node)
-        self._bounds, self._groups = select.bounds, _Groups(select)
+        select = Select(context, node)
+        self._bounds, self._groups = select.bounds, GroupClauses(select)
         where = Literal(True) if select.where is None else select.where
         # An aggregate without GROUP BY returns a row even if WHERE is false.
         self._where = None if select.is_grouped and not select.group_by else select.where
@@ -403,7 +417,7 @@ class _Constants(Plan):
         values, done = self.values(params), Future[Answer]()
         row = Rows([""], ONE_ROW, "SELECT", values).where(self._where)
         columns = self._groups.apply(
-            values, *_bounds(self._bounds, values), [*map(row.computed, self._aggregates)]
+            values, *row_bounds(self._bounds, values), [*map(row.computed, self._aggregates)]
         )
         done.set_result(Answer.of(Position(0), self._groups.names, columns))
         return StatementHandle(Run(desk, 0.0), done)

@@ -1,0 +1,330 @@
+"""The reads of a join for one choice of the fact, and the expressions that remain for the client."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
+from typing import Any, NamedTuple
+
+import msgspec
+
+from crescando.client.binder.bind import Binder
+from crescando.client.binder.sizes import checked_size
+from crescando.client.binder.template import AggregateCall, Template
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder, connect
+from crescando.client.expressions.parameters import placeholders
+from crescando.client.sql.joins.dimension import Dimension
+from crescando.client.sql.joins.query import (
+    JoinQuery,
+    Table,
+    Unshared,
+    columns_of,
+    split_name,
+    tables_of,
+    unnumbered,
+    with_columns,
+)
+from crescando.client.sql.plans import Binding, Values
+from crescando.client.sql.select import GroupClauses
+from crescando.engine.statement.ranges import key_ranges
+from crescando.engine.statement.shape import Apply, Kind
+from crescando.protocol.requests import Request
+from crescando.schema import ColumnDef, DataType, TableSchema
+from crescando.types import FULL_RING
+
+DIMENSION_ROWS_MAX = 1 << 16
+"""Rows that a dimension may have after its filter."""
+
+KEY_COLUMNS_MAX = 3
+"""The codes of so many key columns combine into one int64."""
+
+FEW_KEYS = 512
+"""A list of so many keys is always sent with the fact's read."""
+
+ROW_COUNT = AggregateCall("count", None)
+
+_LIMIT = Placeholder("\0limit")
+
+
+@dataclass(eq=False)
+class Link:
+    """A dimension, and the equalities that join it to the tables before it."""
+
+    table: Table
+    probes: list[Expr]
+    """The other side of each equality."""
+    keys: list[Expr]
+    types: list[DataType]
+    """Of `probes`."""
+    filters: list[Expr]
+    names: list[str] = field(default_factory=list)
+    """The columns that the client needs."""
+    pushable: list[int] = field(default_factory=list)
+    """The equalities whose keys can filter the fact."""
+    binding: Binding = field(init=False)
+    unfiltered_size: float = 0
+    """The groups or rows of the last fact read that the keys did not filter."""
+
+    def is_filter(self, dimension: Dimension) -> bool:
+        """Return whether the list of keys does all the work of this join."""
+        is_single = dimension.is_unique or self.table.kind == "semi"
+        return is_single and not self.names and len(self.keys) == len(self.pushable) == 1
+
+
+class Access(NamedTuple):
+    """How the fact is read."""
+
+    pushed: tuple[bool, ...]
+    """For each link, whether its keys filter the read."""
+    probed: tuple[bool, ...]
+    """For each link, whether the read returns the key and the client performs the join."""
+    is_sorted: bool
+    """Whether the read returns the first rows in `Layout.order`."""
+
+
+class Layout:
+    """The constructor raises `Unshared` unless equalities connect every table to `fact`.
+
+    Attributes
+    ----------
+    columns : dict of Expr
+        The expressions on the fact that its reads return, by the names that they have in the client.
+    aggregates : dict of AggregateCall
+        Those that storage computes, by name; the first counts rows.
+    order : list of (str, bool)
+        The leading sort keys of an ungrouped query that storage can apply.
+    """
+
+    def __init__(self, desk: Desk, query: JoinQuery, fact: Table) -> None:
+        self._desk, self.query, self.fact = desk, query, fact
+        self._names: dict[str, str] = {}
+        self.columns: dict[str, Expr] = {}
+        conditions = list(query.conditions)
+        self.links = _links(query, fact, conditions)
+        self.filters = [each for each in conditions if self._is_on_fact(each)]
+        self.residuals = [self._split(each) for each in conditions if not self._is_on_fact(each)]
+        self.groups = GroupClauses(query) if query.is_grouped or query.is_distinct else None
+        self.aggregates: dict[str, AggregateCall] = {}
+        self.order: list[tuple[str, bool]] = []
+        terms = self._plan_rows() if self.groups is None else self._plan_groups(self.groups)
+        self._needed = list(self.columns)
+        for link in self.links:
+            if link.table.kind in ("inner", "semi"):
+                link.pushable = [n for n, each in enumerate(link.probes) if self._is_on_fact(each)]
+            link.probes = list(map(self._split, link.probes))
+            if self.groups is None and link.filters and (not self.filters or self.can_limit):
+                link.unfiltered_size = float("inf")
+        terms += self.residuals + [each for link in self.links for each in link.probes]
+        used = [
+            name for name in dict.fromkeys(x for term in terms for x in columns_of(term)) if name[0] != "#"
+        ]
+        for link in self.links:
+            link.names = [name for name in used if split_name(name)[0] == link.table.number]
+            outputs = map(unnumbered, [*link.keys, *map(ColumnName, link.names)])
+            template = Template(
+                Kind.READ,
+                _where(link.filters),
+                tuple((f"c{n}", each) for n, each in enumerate(outputs)),
+                limit=Literal(DIMENSION_ROWS_MAX + 1),
+            )
+            link.binding = binding(desk, template, link.table.schema)
+        self._reads: dict[Access, tuple[Binding, list[str]]] = {}
+
+    def _is_on_fact(self, term: Expr) -> bool:
+        return tables_of(term) <= {self.fact.number}
+
+    def _fact_column(self, term: Expr) -> ColumnName:
+        name = self._names.setdefault(repr(term), f"#{len(self._names)}")
+        self.columns[name] = unnumbered(term)
+        return ColumnName(name)
+
+    def _split(self, term: Expr) -> Expr:
+        """Return an expression for the client. Parts of one are not sent: their types depend on the rest."""
+        if tables_of(term) == {self.fact.number}:
+            return self._fact_column(term)
+        return with_columns(term, lambda each: self._fact_column(each) if self._is_on_fact(each) else each)
+
+    def _plan_groups(self, groups: GroupClauses) -> list[Expr]:
+        if not all(map(tables_of, groups.keys.values())):
+            raise Unshared
+        self.keys = list(map(self._split, groups.keys.values()))
+        self.aggregates[""], self.arguments = ROW_COUNT, {}
+        for name, each in groups.aggregates.items():
+            if each.term is not None and self._is_on_fact(each.term):
+                self.aggregates[name] = AggregateCall(each.function, unnumbered(each.term))
+            elif each.term is not None:
+                self.arguments[name] = self._split(each.term)
+        if groups.order and self._is_paged:
+            groups.order += [(each, False) for each in groups.outputs]
+        return [*self.keys, *self.arguments.values()]
+
+    def _plan_rows(self) -> list[Expr]:
+        query = self.query
+        self.outputs = [self._split(term) for _, term in query.items]
+        keys = [key for each in query.order_by for key in each.sort_keys(each.term)]
+        self.sort_keys = [(self._split(term), is_descending) for term, is_descending in keys]
+        if keys and self._is_paged:
+            self.sort_keys += [(each, False) for each in self.outputs]
+        for term, is_descending in self.sort_keys:
+            if not isinstance(term, ColumnName) or term.name not in self.columns:
+                break
+            if term.name not in dict(self.order):
+                self.order.append((term.name, is_descending))
+        self.is_order_complete = {repr(x) for x, _ in self.sort_keys} <= {
+            repr(ColumnName(name)) for name, _ in self.order
+        }
+        return [*self.outputs, *(term for term, _ in self.sort_keys)]
+
+    @property
+    def _is_paged(self) -> bool:
+        """Whether the outputs break ties, as they do in DuckDB."""
+        return any(self.query.node.args.get(name) for name in ("limit", "offset"))
+
+    @property
+    def can_limit(self) -> bool:
+        """Whether the first rows of the result come from the first rows of the fact."""
+        is_ordered = bool(self.order or not self.query.order_by)
+        return self.groups is None and is_ordered and bool(self.query.node.args.get("limit"))
+
+    def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> Access:
+        """Send the keys that are few, or far fewer than the groups or rows that they would spare."""
+        pushed, probed = [], []
+        for link, dimension in zip(self.links, dimensions, strict=True):
+            n_keys = max([0, *(len(dimension.keys[n].values) for n in link.pushable)])
+            pays = n_keys <= FEW_KEYS or 4 * n_keys < link.unfiltered_size
+            pushed.append(may_push and bool(link.pushable) and pays)
+            probed.append(not (pushed[-1] and link.is_filter(dimension)))
+        return Access(tuple(pushed), tuple(probed), is_sorted)
+
+    def observe(self, access: Access, size: float) -> None:
+        """Record the number of groups or rows that a read of the fact has returned."""
+        for link, is_pushed in zip(self.links, access.pushed, strict=True):
+            if not is_pushed:
+                link.unfiltered_size = size
+
+    def covers(self, access: Access, predicted: Sequence[Dimension], actual: Sequence[Dimension]) -> bool:
+        """Return whether a read that was made for some dimensions also suits their current rows."""
+        for n, (link, old, new) in enumerate(zip(self.links, predicted, actual, strict=True)):
+            if new is old or not access.pushed[n]:
+                continue
+            for key in link.pushable:
+                sent, needed = set(old.keys[key].values), set(new.keys[key].values)
+                if not (needed <= sent if access.probed[n] else needed == sent and link.is_filter(new)):
+                    return False
+        return True
+
+    def read(self, access: Access) -> tuple[Binding, list[str]]:
+        """Return the fact's read, and the names of its columns or grouping keys."""
+        if (found := self._reads.get(access)) is not None:
+            return found
+        names, lists = list(self._needed), []
+        for link, is_pushed, is_probed in zip(self.links, access.pushed, access.probed, strict=True):
+            if is_probed:
+                names += (x for probe in link.probes for x in columns_of(probe) if x in self.columns)
+            if is_pushed:
+                lists += [self.columns[next(columns_of(link.probes[n]))].isin(()) for n in link.pushable]
+        names = list(dict.fromkeys(names))
+        terms = tuple((f"c{n}", self.columns[name]) for n, name in enumerate(names))
+        template = Template(Kind.READ, _where(self.filters, *lists))
+        if self.groups is not None:
+            aggregates = tuple((f"a{n}", each) for n, each in enumerate(self.aggregates.values()))
+            template = replace(template, group_by=terms, aggregates=aggregates)
+        else:
+            order = tuple((names.index(name), is_descending) for name, is_descending in self.order)
+            outputs = terms or (("c", Literal(0)),)
+            template = replace(
+                template, outputs=outputs, order=order if access.is_sorted else (), limit=_LIMIT
+            )
+        found = self._reads[access] = binding(self._desk, template, self.fact.schema), names
+        return found
+
+    def request(self, access: Access, dimensions: Sequence[Dimension], values: Values, limit: int) -> Request:
+        """Return the fact's read for one statement."""
+        values[_LIMIT.key] = limit
+        request = self.read(access)[0].request(values)
+        lists = [
+            (dimension.keys[n].values, dimension.n_bytes)
+            for link, dimension, is_pushed in zip(self.links, dimensions, access.pushed, strict=True)
+            if is_pushed
+            for n in link.pushable
+        ]
+        if not lists:
+            return request
+        # The keys are physical values already, so they bypass the binder and replace its empty lists.
+        where: Any = request.shape.where
+        assert isinstance(where, Apply)
+        tests: Any = where.args[-len(lists) :] if where.op == "and" else (where,)
+        parameters = list(request.parameters)
+        for test, (keys, _) in zip(tests, lists, strict=True):
+            parameters[test.args[1].index] = keys
+        ranges, bytes_max = request.ranges, self._desk.backend.request_bytes_max
+        if ranges != (FULL_RING,):
+            ranges = key_ranges(self.fact.schema, where, tuple(parameters))
+        request = msgspec.structs.replace(request, parameters=tuple(parameters), ranges=ranges)
+        return checked_size(request, bytes_max) if 2 * sum(n for _, n in lists) > bytes_max else request
+
+
+def binding(desk: Desk, template: Template, schema: TableSchema) -> Binding:
+    """Return a binding whose reads fail after any schema change, which may change what a name means."""
+    bound = Binding(desk, template, schema)
+    bound.is_for_one_version = True
+    return bound
+
+
+def count_template(conditions: Sequence[Expr]) -> Template:
+    """Return the read that counts a table's rows."""
+    return Template(Kind.READ, _where(conditions), aggregates=(("n", ROW_COUNT),))
+
+
+def _where(filters: Sequence[Expr], *lists: Expr) -> Expr | None:
+    return connect("and", *map(unnumbered, filters), *lists) if filters or lists else None
+
+
+def _links(query: JoinQuery, fact: Table, conditions: list[Expr]) -> list[Link]:
+    """Order the dimensions, and remove the conjuncts that their links absorb from `conditions`."""
+    typed = [(f"{t.number}.{each.name}", each.type) for t in query.tables for each in t.schema.columns]
+    schema = TableSchema("join", tuple(ColumnDef(*each, True, n) for n, each in enumerate(typed)), "")
+    links: list[Link] = []
+    joined = {fact.number}
+    while len(joined) < len(query.tables):
+        for table in (each for each in query.tables if each.number not in joined):
+            link, rest = _link(
+                table, conditions if table.kind == "inner" else table.conditions, joined, schema
+            )
+            if link.keys and (table.kind == "inner" or not rest):
+                break
+        else:
+            raise Unshared
+        if table.kind == "inner":
+            conditions[:] = rest
+        links.append(link)
+        joined.add(table.number)
+    return links
+
+
+def _link(
+    table: Table, conditions: Sequence[Expr], joined: set[int], schema: TableSchema
+) -> tuple[Link, list[Expr]]:
+    """Return the link that some conjuncts make, and the other conjuncts."""
+    link, rest, own = Link(table, [], [], [], []), [], {table.number}
+    for each in conditions:
+        if tables_of(each) == own or (not tables_of(each) and table.kind != "inner"):
+            link.filters.append(each)
+            continue
+        is_equality = isinstance(each, Call) and each.op == "=" and not placeholders([each])
+        if is_equality and len(link.keys) < (1 if table.kind == "not in" else KEY_COLUMNS_MAX):
+            probe, key = sorted(each.children(), key=lambda side: tables_of(side) == own)
+            if tables_of(key) == own and tables_of(probe) and tables_of(probe) <= joined:
+                left, right = (Binder(schema, {}).projection(side).type for side in (probe, key))
+                # A literal in an expression takes its type from both sides if one is a decimal.
+                is_plain = not (probe.children() or key.children()) or not (
+                    left.is_decimal or right.is_decimal
+                )
+                if is_plain and not left.is_float and (left is right or (left.is_exact and right.is_exact)):
+                    link.probes.append(probe)
+                    link.keys.append(key)
+                    link.types.append(left)
+                    continue
+        rest.append(each)
+    return link, rest

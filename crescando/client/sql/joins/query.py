@@ -1,0 +1,242 @@
+"""Translates a SELECT with joins and semi joins into tables, conditions and clauses.
+
+Column ``c`` of table number ``n`` is named ``n.c``. Names resolve as they do on the DuckDB path.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator, Sequence
+from dataclasses import dataclass, field
+from typing import Literal
+
+from crescando.client.expressions.expression import Call, ColumnName, Expr, Membership, call
+from crescando.client.expressions.translate import Node
+from crescando.client.sql.analytic.scope import find
+from crescando.client.sql.plans import Context
+from crescando.client.sql.select import Select, has_aggregate, is_analytic
+from crescando.client.sql.translate import Scope, output_name
+from crescando.schema import TableSchema
+
+JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
+
+_CLOCK = ("current_date", "current_timestamp")
+
+
+class Unshared(Exception):  # noqa: N818  # A signal, not an error.
+    """The statement must run in DuckDB."""
+
+
+@dataclass(eq=False)
+class Table:
+    """One occurrence of a table in a query."""
+
+    number: int
+    label: str
+    schema: TableSchema
+    kind: JoinKind
+    conditions: list[Expr] = field(default_factory=list)
+    """The conjuncts that define a match. Those of inner joins are in `JoinQuery.conditions`."""
+
+    @property
+    def fields(self) -> list[tuple[str, str]]:
+        """The plain and the numbered name of each column."""
+        return [(name, f"{self.number}.{name}") for name in self.schema.column_names]
+
+
+@dataclass
+class _Names:
+    """The names of one query level."""
+
+    tables: list[Table]
+    fields: list[tuple[str, str]]
+
+
+class JoinQuery(Select):
+    """A SELECT on several tables. The constructor raises `Unshared` or `StatementError` for other forms."""
+
+    def __init__(self, context: Context, node: Node) -> None:
+        self._catalog = context.catalog
+        self.tables: list[Table] = []
+        self.conditions: list[Expr] = []
+        """The conjuncts of WHERE and of inner joins."""
+        self._levels: list[_Names] = []
+        self._n_clocks = 0
+        if node.key != "select" or not node.args.get("from_"):
+            raise Unshared
+        if any(is_analytic(each) and each.key not in ("join", "select", "subquery") for each in node.walk()):
+            raise Unshared
+        super().__init__(context, node)
+        # Each use of the clock could be bound at another time.
+        if len(self.tables) < 2 or self._n_clocks > 1:
+            raise Unshared
+
+    def _table(self, node: Node, kind: JoinKind) -> Table:
+        scope = Scope(self.parsed, self._catalog, node)
+        self.tables.append(Table(len(self.tables), scope.label, scope.schema, kind))
+        return self.tables[-1]
+
+    def _other_clauses(self, node: Node) -> tuple[str, ...]:
+        first = self._table(node.args["from_"].this, "inner")
+        items = [_Names([first], first.fields)]  # One per comma, which binds less tightly than JOIN.
+        for join in node.args.get("joins") or ():
+            self._only(join, "this", "on", "using", "side", "kind")
+            on, using = join.args.get("on"), join.args.get("using") or ()
+            kinds = {"": ("", "INNER", "CROSS"), "LEFT": ("", "OUTER")}.get(join.side, ())
+            if join.kind not in kinds or (on and using):
+                raise Unshared
+            table = self._table(join.this, "left" if join.side else "inner")
+            if not (on or using or join.kind or join.side):
+                items.append(_Names([], []))
+            names, conditions = items[-1], table.conditions if join.side else self.conditions
+            pairs = [(self._field(each, names.fields), self._field(each, table.fields)) for each in using]
+            merged = [each for pair in pairs for each in pair]
+            if len(set(merged)) < len(merged):
+                raise Unshared
+            conditions += (ColumnName(left[1]) == ColumnName(right[1]) for left, right in pairs)
+            names.tables.append(table)
+            names.fields = merged[::2] + [x for x in names.fields + table.fields if x not in merged]
+            self._levels = [names]
+            conditions += self._conjuncts(on) if on else ()
+        self._levels = [_Names(list(self.tables), [each for names in items for each in names.fields])]
+        return ("joins",)
+
+    def _field(self, identifier: Node, fields: Sequence[tuple[str, str]]) -> tuple[str, str]:
+        found = find(self.parsed, identifier, ((each[0], each) for each in fields))
+        if found is None:
+            raise Unshared
+        return found
+
+    def _conjuncts(self, node: Node) -> Sequence[Expr]:
+        whole = self.expression(node)
+        if has_aggregate(whole):
+            raise Unshared
+        return whole.args if isinstance(whole, Call) and whole.op == "and" else (whole,)
+
+    def _where(self, node: Node) -> None:
+        pending = [node.args["where"].this] if node.args.get("where") else []
+        while pending:
+            each = _bare(pending.pop())
+            is_negated = each.key == "not"
+            test = _bare(each.this) if is_negated else each
+            if each.key == "and":
+                pending += each.expression, each.this
+            elif test.key == "exists":
+                self._only(test, "this")
+                self._semi_join(test.this, "anti" if is_negated else "semi", ())
+            elif test.key == "in" and test.args.get("query"):
+                self._only(test, "this", "query")
+                self._only(test.args["query"], "this")
+                tested = test.this.expressions if test.this.key == "tuple" else [test.this]
+                self._semi_join(test.args["query"].this, "not in" if is_negated else "semi", tested)
+            else:
+                self.conditions += self._conjuncts(each)
+
+    def _semi_join(self, node: Node, kind: JoinKind, tested: Sequence[Node]) -> None:
+        self._only(node, "expressions", "distinct", "from_", "where")
+        if node.key != "select" or not node.args.get("from_") or not node.expressions:
+            raise Unshared
+        outer, table = list(map(self.expression, tested)), self._table(node.args["from_"].this, kind)
+        self._levels.append(_Names([table], table.fields))
+        inner = [term for _, term in self.outputs(node.expressions)]
+        if any(map(has_aggregate, outer + inner)):
+            raise Unshared
+        if outer:
+            if len(outer) != len(inner) or not all(map(tables_of, outer)):
+                raise Unshared
+            if any(tables_of(each) != {table.number} for each in inner):
+                raise Unshared
+            table.conditions += (call("=", *pair) for pair in zip(outer, inner, strict=True))
+        elif any(each.children() for each in inner):  # Never bound, it could hide a type error.
+            raise Unshared
+        if node.args.get("where"):
+            table.conditions += self._conjuncts(node.args["where"].this)
+        self._levels.pop()
+
+    def expression(self, node: Node) -> Expr:
+        """See `Scope.expression`."""
+        term = self._column(node) if node.key == "column" else super().expression(node)
+        self._n_clocks += isinstance(term, Call) and term.op in _CLOCK
+        return term
+
+    def _column(self, node: Node) -> Expr:
+        self._only(node, "this", "table")
+        if node.table:
+            return ColumnName(self._field(node.this, self._qualified(node).fields)[1])
+        for level in reversed(self._levels):
+            if name := find(self.parsed, node.this, level.fields):
+                return ColumnName(name)
+        if len(self._levels) == 1 and (output := self._output(node.this)) is not None:
+            self._n_clocks *= 2  # The output may be one that reads the clock.
+            return output
+        if node.name.lower() not in _CLOCK or node.this.quoted:
+            raise Unshared
+        return call(node.name.lower())
+
+    def _qualified(self, column: Node) -> Table:
+        for level in reversed(self._levels):
+            if table := find(self.parsed, column.args["table"], ((x.label, x) for x in level.tables)):
+                return table
+        raise Unshared
+
+    def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
+        """See `Scope.outputs`."""
+        outputs: list[tuple[str, Expr]] = []
+        for item in items:
+            star = item.this if item.key == "column" else item
+            if star.key == "star":
+                self._only(star)
+                if star is not item:
+                    self._only(item, "this", "table")
+                source = self._levels[-1] if star is item else self._qualified(item)
+                outputs += ((name, ColumnName(numbered)) for name, numbered in source.fields)
+                continue
+            term = self.expression(item.unalias())
+            is_column = item.key == "column" and isinstance(term, ColumnName)
+            outputs.append((split_name(next(columns_of(term)))[1] if is_column else output_name(item), term))
+        return outputs
+
+    def primary_key(self, column: str) -> Sequence[str]:
+        """See `Select.primary_key`."""
+        table = self.tables[split_name(column)[0]]
+        return [f"{table.number}.{name}" for name in table.schema.primary_key]
+
+
+def _bare(node: Node) -> Node:
+    while node.key == "paren":
+        node = node.this
+    return node
+
+
+def split_name(column: str) -> tuple[int, str]:
+    """Return the table number and the plain name of a column."""
+    number, _, name = column.partition(".")
+    return int(number), name
+
+
+def columns_of(term: Expr) -> Iterator[str]:
+    """Yield the name of each column reference in an expression."""
+    if isinstance(term, ColumnName):
+        yield term.name
+    for child in term.children():
+        yield from columns_of(child)
+
+
+def tables_of(term: Expr) -> set[int]:
+    """Return the numbers of the tables that an expression reads."""
+    return {split_name(name)[0] for name in columns_of(term)}
+
+
+def with_columns(term: Expr, replace: Callable[[ColumnName], Expr]) -> Expr:
+    """Return an expression with its column references replaced."""
+    if isinstance(term, ColumnName):
+        return replace(term)
+    if isinstance(term, Membership):
+        return Membership(with_columns(term.term, replace), term.values)
+    if isinstance(term, Call):
+        return Call(term.op, tuple(with_columns(arg, replace) for arg in term.args), term.target)
+    return term
+
+
+def unnumbered(term: Expr) -> Expr:
+    """Return an expression on one table in that table's own column names."""
+    return with_columns(term, lambda column: ColumnName(split_name(column.name)[1]))

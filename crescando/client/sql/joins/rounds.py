@@ -1,0 +1,265 @@
+"""A round executes the statements of one shared join that were submitted together.
+
+It sends the reads of all their dimensions and facts as one batch, in which equal dimension reads occur once.
+
+Invariants:
+
+- A result uses only reads of one batch, between whose log positions lie only other reads of that batch.
+- Cached dimension rows only predict the keys that the fact's read needs. The batch reads them again, and a
+  statement whose keys were predicted wrongly is repeated.
+"""
+
+from __future__ import annotations
+
+import threading
+from collections import OrderedDict
+from collections.abc import Callable, Hashable, Sequence
+from dataclasses import dataclass, field
+from typing import Any, NamedTuple
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.backend import Backend
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps
+from crescando.client.sql.joins.dimension import Dimension, Translations, fingerprint
+from crescando.client.sql.joins.layout import DIMENSION_ROWS_MAX, Access, Layout, Link
+from crescando.client.sql.joins.merge import FactGroups, FactRows
+from crescando.client.sql.joins.plan import Layouts
+from crescando.client.sql.joins.query import Unshared
+from crescando.client.sql.plans import Values
+from crescando.client.sql.select import row_bounds
+from crescando.protocol.requests import Request
+
+ATTEMPTS = 5
+"""Batches after which an unfinished statement runs in DuckDB."""
+
+FACT_ROWS_MAX = 1 << 17
+"""Rows or groups that the client joins. DuckDB is faster for more."""
+
+CACHE_BYTES = 64 << 20
+"""The estimated size of the dimensions that a session keeps."""
+
+
+class DimensionCache:
+    """The latest result of each dimension read; the least recently used is evicted. It is thread-safe."""
+
+    def __init__(self) -> None:
+        self._entries: OrderedDict[Hashable, Dimension] = OrderedDict()
+        self._lock, self._n_bytes = threading.Lock(), 0
+
+    def get(self, key: Hashable) -> Dimension | None:
+        """Return an entry, which may be out of date."""
+        return self._entries.get(key)
+
+    def put(self, key: Hashable, dimension: Dimension) -> None:
+        """Add or replace an entry, and mark it as used."""
+        with self._lock:
+            old = self._entries.pop(key, None)
+            self._entries[key] = dimension
+            self._n_bytes += dimension.n_bytes - (old.n_bytes if old else 0)
+            while self._n_bytes > CACHE_BYTES:
+                self._n_bytes -= self._entries.popitem(last=False)[1].n_bytes
+
+
+@dataclass(eq=False, slots=True)
+class Statement:
+    """One execution of a join."""
+
+    values: Values
+    outcome: Answer | Exception | None = None
+    """Set by its round, or by a cancellation."""
+    reads: list[_DimensionRead] = field(default_factory=list)
+    n_mispredicted: int = 0
+    overfetch: int = 2
+    """With LIMIT, the fact rows that are read per row of the result."""
+
+
+@dataclass(eq=False, slots=True)
+class _DimensionRead:
+    link: Link
+    key: Hashable
+    request: Request
+    latest: Any
+    """The `Dimension`, the error of the read, or None."""
+    position: int = -1
+
+
+class _FactRead(NamedTuple):
+    access: Access
+    predicted: list[Dimension]
+    bounds: tuple[int, int | None]
+    limit: int
+    request: Request
+
+
+class Round:
+    """`publish` receives the statements that have an outcome, some at a time."""
+
+    def __init__(
+        self,
+        backend: Backend,
+        cache: DimensionCache,
+        layouts: Layouts,
+        publish: Callable[[Sequence[Statement]], None],
+    ) -> None:
+        self._backend, self._cache, self._layouts, self._publish = backend, cache, layouts, publish
+        self.statements: list[Statement] = []
+        self._sent: Sequence[Pending] = ()
+
+    def cancel_if_unwanted(self) -> None:
+        """Cancel the reads once no statement needs them. Cancelling only some would leave gaps in a batch."""
+        is_wanted = any(each.outcome is None for each in self.statements)
+        if not is_wanted and (waiting := tuple(each for each in self._sent if not each.done())):
+            self._backend.cancel(waiting)
+
+    def read(self, requests: Sequence[Request]) -> Steps[Sequence[Pending]]:
+        """Send reads as one batch and wait for all of them."""
+        sent = [Pending() for _ in requests]
+        if sent:
+            self._backend.submit_batch(requests, sent)
+        self._sent = sent
+        self.cancel_if_unwanted()
+        yield from reversed(sent)  # The last usually completes last, so one wait suffices.
+        return sent
+
+    def steps(self) -> Steps[None]:
+        """Give every statement an outcome and publish it."""
+        error: Exception = Unshared()
+        try:
+            yield from self._execute()
+        except Exception as caught:  # noqa: BLE001  # The waiters receive it.
+            error = caught
+        self._sent = ()
+        for each in self._unfinished():
+            each.outcome = error
+        self._publish(self.statements)
+
+    def _unfinished(self) -> list[Statement]:
+        return [each for each in self.statements if each.outcome is None]
+
+    def _each(self, action: Callable[[Statement], Any]) -> dict[Statement, Any]:
+        """Apply an action to the unfinished statements; an error ends only its own statement."""
+        results = {}
+        for each in self._unfinished():
+            try:
+                results[each] = action(each)
+            except Exception as error:  # noqa: BLE001  # The waiter receives it.
+                each.outcome = error
+        return results
+
+    def _execute(self) -> Steps[None]:
+        layout = yield from self._layouts.choose(self.read, self.statements[0].values)
+        reads: dict[Hashable, _DimensionRead] = {}
+        self._each(lambda statement: self._bind_dimensions(layout, statement, reads))
+        unknown = [each for each in reads.values() if each.latest is None]
+        self._refresh(unknown, (yield from self.read([each.request for each in unknown])))
+        for _ in range(ATTEMPTS):
+            yield from self._attempt(layout)
+            if not self._unfinished():
+                return
+            self._publish([each for each in self.statements if each.outcome is not None])
+
+    def _attempt(self, layout: Layout) -> Steps[None]:
+        facts = self._each(lambda statement: _fact_read(layout, statement))
+        reads = list(dict.fromkeys(each for statement in facts for each in statement.reads))
+        sent = yield from self.read([each.request for each in (*reads, *facts.values())])
+        self._refresh(reads, sent)
+        run_of = _runs([each.result().position for each in sent if each.exception() is None])
+        outcomes = dict(zip(facts, sent[len(reads) :], strict=True))
+        known: Translations = {}
+
+        def finish(statement: Statement) -> None:
+            fact, outcome = facts[statement], outcomes[statement].result()
+            dimensions = _dimensions(statement)
+            if any(run_of[each.position] != run_of[outcome.position] for each in statement.reads):
+                return
+            if not layout.covers(fact.access, fact.predicted, dimensions):
+                statement.n_mispredicted += 1
+                return
+            names, values = layout.read(fact.access)[1], statement.values
+            found: FactGroups | FactRows
+            if layout.groups is not None:
+                found = FactGroups(outcome, names, values)
+            else:
+                found = FactRows(outcome, names, values, layout, fact.limit, is_sorted=fact.access.is_sorted)
+            if self._is_complete(layout, statement, fact, found, dimensions, known):
+                names = [name for name, _ in layout.query.items]
+                statement.outcome = Answer.of(
+                    outcome.position, tuple(names), found.result(layout, *fact.bounds)
+                )
+
+        self._each(finish)
+
+    def _is_complete(
+        self,
+        layout: Layout,
+        statement: Statement,
+        fact: _FactRead,
+        found: FactGroups | FactRows,
+        dimensions: Sequence[Dimension],
+        known: Translations,
+    ) -> bool:
+        """Perform the joins, and return whether they have all the rows that the result needs."""
+        layout.observe(fact.access, found.size)
+        if found.size > FACT_ROWS_MAX:
+            if layout.access(dimensions, may_push=True, is_sorted=fact.access.is_sorted) != fact.access:
+                return False
+            self._layouts.decline()
+            raise Unshared
+        found.joined.join(layout, fact.access, dimensions, known)
+        offset, limit = fact.bounds
+        if found.is_partial and (limit is None or len(found.joined.rows) < offset + limit):
+            statement.overfetch *= 32
+            layout.observe(fact.access, float("inf"))
+            return False
+        return True
+
+    def _bind_dimensions(
+        self, layout: Layout, statement: Statement, reads: dict[Hashable, _DimensionRead]
+    ) -> None:
+        for link in layout.links:
+            request = link.binding.request(statement.values)
+            key = link, id(request.shape), request.parameters
+            if key not in reads:
+                reads[key] = _DimensionRead(link, key, request, self._cache.get(key))
+            statement.reads.append(reads[key])
+
+    def _refresh(self, reads: Sequence[_DimensionRead], sent: Sequence[Pending]) -> None:
+        for read, pending in zip(reads, sent, strict=False):
+            if (error := pending.exception()) is not None:
+                read.latest = error
+                continue
+            outcome, link = pending.result(), read.link
+            if sum(map(len, outcome.pieces)) > DIMENSION_ROWS_MAX:
+                read.latest = Unshared()
+                self._layouts.forget()
+                continue
+            if read.latest is None or read.latest.fingerprint != fingerprint(outcome):
+                read.latest = Dimension(outcome, link.types, link.names, is_outer=link.table.kind == "left")
+            read.position = outcome.position
+            self._cache.put(read.key, read.latest)
+
+
+def _dimensions(statement: Statement) -> list[Dimension]:
+    for each in statement.reads:
+        if isinstance(each.latest, Exception):
+            raise each.latest
+    return [each.latest for each in statement.reads]
+
+
+def _fact_read(layout: Layout, statement: Statement) -> _FactRead:
+    dimensions, (offset, limit) = _dimensions(statement), row_bounds(layout.query.bounds, statement.values)
+    wanted = FACT_ROWS_MAX + 1
+    if layout.can_limit and limit is not None:
+        wanted = min(wanted, (offset + limit + 8) * statement.overfetch)
+    # Without lists of keys, the read suits any state of the dimensions, however often they change.
+    access = layout.access(
+        dimensions, may_push=statement.n_mispredicted < 2, is_sorted=wanted <= FACT_ROWS_MAX
+    )
+    request = layout.request(access, dimensions, statement.values, wanted)
+    return _FactRead(access, dimensions, (offset, limit), wanted, request)
+
+
+def _runs(positions: Sequence[int]) -> dict[int, int]:
+    """Label log positions, so that those in one run without a gap have equal labels."""
+    return {position: position - n for n, position in enumerate(sorted(positions))}

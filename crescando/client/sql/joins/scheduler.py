@@ -1,0 +1,199 @@
+"""Collects a session's shared joins into rounds, and drives these without a thread per statement."""
+
+from __future__ import annotations
+
+import threading
+import weakref
+from asyncio import _get_running_loop
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from typing import Any
+
+from crescando.client.binder.template import Params
+from crescando.client.data.answer import Answer
+from crescando.client.execution.dispatcher import Desk
+from crescando.client.execution.handles import _Handle
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.waiting import Steps, block, wait
+from crescando.client.futures.workers import Workers
+from crescando.client.sql.joins.plan import DOUBTS, Layouts, SharedJoin
+from crescando.client.sql.joins.rounds import DimensionCache, Round, Statement
+from crescando.client.sql.running import Run, StatementHandle
+from crescando.errors import CrescandoError, ReadCancelledError
+
+ROUND_MAX = 256
+"""Statements in one round."""
+
+LINGER_S, TURN_S = 0.002, 0.02
+"""How long a thread's statements are collected, and at most those of an event loop's iteration."""
+
+WORKERS = 2
+"""Rounds of one session whose results are built at a time."""
+
+
+class JoinHandle(_Handle[Answer]):
+    """A submitted join. Call `result` or await the handle."""
+
+    def __init__(
+        self, scheduler: Scheduler, round_: Round, statement: Statement, fallback: Callable[[], Any]
+    ) -> None:
+        self._desk, self._scheduler, self._round = scheduler.desk, scheduler, weakref.ref(round_)
+        self._statement, self._fallback = statement, fallback
+        self.settled = Pending()
+        """Yields the result, or what `fallback` has returned. It changes only under the scheduler's lock."""
+
+    def settle(self) -> None:
+        """Take the statement's outcome, under the scheduler's lock, without notifying the waiters."""
+        outcome = self._statement.outcome
+        self._statement.reads.clear()
+        try:
+            outcome = self._fallback() if isinstance(outcome, DOUBTS) else outcome
+        except CrescandoError as error:
+            outcome = error
+        if isinstance(outcome, Exception):
+            self.settled.fail(outcome)
+        else:
+            self.settled.keep(outcome)
+
+    def result(self, timeout_s: float | None = None) -> Answer:
+        """Block until the query completes and return its result."""
+        self._desk.check_process()
+        self._scheduler.flush()
+        return super().result(timeout_s)
+
+    def cancel(self) -> None:
+        """Cancel the query, unless it has completed."""
+        if self._desk.is_forked:
+            return
+        error = ReadCancelledError("the statement was cancelled")
+        with self._scheduler.lock:
+            if not self.settled.done():
+                self._statement.outcome = error
+                self.settled.fail(error)
+        self.settled.tell()
+        if (delegate := self._delegate()) is not None:
+            delegate.cancel()
+        elif (round_ := self._round()) is not None:
+            round_.cancel_if_unwanted()
+
+    def _abandon(self) -> None:
+        self.cancel()
+
+    def _delegate(self) -> StatementHandle | None:
+        value = self.settled._value
+        return value if isinstance(value, StatementHandle) else None
+
+    def done(self) -> bool:
+        """Return whether `result` will not block."""
+        return self.settled.done() and ((delegate := self._delegate()) is None or delegate.done())
+
+    def _steps(self) -> Steps[Answer]:
+        yield self.settled
+        delegate = self._delegate()
+        answer: Answer = self.settled.result() if delegate is None else (yield from delegate._steps())
+        return answer
+
+    def _name(self) -> str:
+        return "the statement"
+
+
+class Scheduler:
+    """Runs the shared joins of one session. It is thread-safe."""
+
+    def __init__(self, desk: Desk) -> None:
+        self.desk, self.lock = desk, threading.RLock()
+        self._cache = DimensionCache()
+        self._workers = Workers(WORKERS, "crescando-sql-join", is_daemon=True)
+        self._collecting: dict[Layouts, Round] = {}
+        self._handles: dict[Statement, JoinHandle] = {}
+        """The statements whose rounds have not published them."""
+
+    def run(self, plan: SharedJoin, run: Run, params: Params) -> Any:
+        """Execute a join in the caller's thread."""
+        run.check(is_change=False)
+        if run.desk is not self.desk or (statement := _statement(plan, params)) is None:
+            return plan.run(run, params)
+        round_ = self._round(plan)
+        with self.lock:
+            handle = self._add(round_, statement, lambda: None)
+        try:
+            run.track(handle)
+            wait(round_.steps(), run.left_s, what="the statement")
+        except BaseException:
+            handle.cancel()
+            self._handles.pop(statement, None)
+            raise
+        answer = handle.settled.result()
+        return plan.run(run, params) if answer is None else answer
+
+    def submit(self, plan: SharedJoin, params: Params, fallback: Callable[[], StatementHandle]) -> Any:
+        """Start a join and return its handle. `fallback` starts it in DuckDB, without blocking."""
+        self.desk.check_usable()
+        if (statement := _statement(plan, params)) is None:
+            return fallback()
+        with self.lock:
+            collecting, is_first = self._collecting, not self._collecting
+            round_ = collecting.get(plan.layouts) or collecting.setdefault(plan.layouts, self._round(plan))
+            handle = self._add(round_, statement, fallback)
+        if len(round_.statements) >= ROUND_MAX:
+            self.flush()
+        elif is_first:
+            if (loop := _get_running_loop()) is not None:
+                loop.call_soon(self.flush)
+            self.desk.backend.call_later(TURN_S if loop else LINGER_S, partial(self._on_timer, collecting))
+        return handle
+
+    def _round(self, plan: SharedJoin) -> Round:
+        return Round(self.desk.backend, self._cache, plan.layouts, self._publish)
+
+    def _add(self, round_: Round, statement: Statement, fallback: Callable[[], Any]) -> JoinHandle:
+        round_.statements.append(statement)
+        handle = self._handles[statement] = JoinHandle(self, round_, statement, fallback)
+        return handle
+
+    def _on_timer(self, collecting: dict[Layouts, Round]) -> None:
+        if collecting is self._collecting:
+            self._workers.submit(Future(), self.flush)
+
+    def flush(self) -> None:
+        """Start the rounds that have been collected."""
+        if self._collecting:
+            with self.lock:
+                rounds, self._collecting = self._collecting, {}
+            for each in rounds.values():
+                self._advance(each.steps())
+
+    def _advance(self, steps: Steps[None]) -> None:
+        """Run a round until it must wait. It resumes in a worker, which keeps the store's thread free."""
+        for awaited in steps:
+            if not awaited.done():
+                awaited.add_done_callback(
+                    lambda _: self._workers.submit(Future(), partial(self._advance, steps))
+                )
+                return
+
+    def _publish(self, statements: Sequence[Statement]) -> None:
+        settled = []
+        with self.lock:
+            for statement in statements:
+                handle = self._handles.pop(statement, None)
+                if handle is not None and not handle.settled.done():
+                    handle.settle()
+                    settled.append(handle.settled)
+        # Woken together, the tasks of an event loop submit their next statements together too.
+        Pending.tell_all(settled)
+
+    def close(self, closing: Run) -> None:
+        """Wait for the joins until the deadline of `closing`, then cancel what is left."""
+        self.flush()
+        for handle in self._handles.copy().values():
+            if not block(handle.settled, closing.left_s):
+                handle.cancel()
+
+
+def _statement(plan: SharedJoin, params: Params) -> Statement | None:
+    with suppress(*DOUBTS):
+        return None if plan.layouts.is_declined else Statement(plan.values(params))
+    return None
