@@ -8,7 +8,6 @@ A target is anything with `name`, `load` and `run`. `--conninfo` names another s
 import argparse
 import math
 import random
-import re
 import sys
 from collections import Counter
 from contextlib import ExitStack, closing, contextmanager
@@ -22,8 +21,6 @@ from benchmarks.peers.processes import HOST, free_ports
 from tests.sql import generator
 
 STATEMENTS_PER_LOAD = 100
-
-_ANALYTIC = re.compile(r" JOIN | OVER |.SELECT ")
 
 
 def _create(table):
@@ -215,7 +212,7 @@ def compare(paths, servers, seeds, log=lambda line: None):
         first = _outcome(paths[0], statement)
         report.counts.update(statements=1, writes=bool(statement.preview), with_rows=int(first != []))
         for target in (*paths[1:], *(servers if statement.is_portable else ())):
-            if isinstance(target, Duck) and not statement.preview and _ANALYTIC.search(statement.sql):
+            if isinstance(target, Duck) and not statement.preview and " OVER " in statement.sql:
                 continue  # The direct path was DuckDB already.
             report.counts[target.name] += 1
             other = _outcome(target, statement)

@@ -12,14 +12,15 @@ from unittest.mock import patch
 
 import crescando
 from crescando.client.sql import analytic
+from crescando.client.sql.joins import layout
 from crescando.errors import CrescandoError
 
-STATEMENTS_PER_LOAD = 60
+STATEMENTS_PER_LOAD = 15
 
 _SHARED = "s TEXT, day DATE, x DOUBLE, ok BOOLEAN"
 TABLES = {
-    "f": (f"id INT PRIMARY KEY, k SMALLINT, m DECIMAL(9,2), n INT, {_SHARED}", (0, 40, 90, 90)),
-    "a": (f"id INT PRIMARY KEY, k BIGINT, m DECIMAL(6,1), p INT, {_SHARED}", (0, 5, 12, 12)),
+    "f": (f"id INT PRIMARY KEY, k SMALLINT, m DECIMAL(9,2), n INT, {_SHARED}", (8, 40, 90, 90)),
+    "a": (f"id INT PRIMARY KEY, k BIGINT, m DECIMAL(6,1), p INT, {_SHARED}", (5, 12, 12)),
     "b": (f"id INT, k TINYINT, m INT, q BIGINT, {_SHARED}", (1, 4, 9)),
 }
 _NUMBER = {"f": "n", "a": "p", "b": "q"}
@@ -46,8 +47,16 @@ def load(store, rng):
     for table, (_, sizes) in TABLES.items():
         has_nulls = rng.random() < 0.7
         store.sql(f"DELETE FROM {table}")
-        if rows := [_row(rng, table, n, has_nulls) for n in range(rng.choice(sizes))]:
+        size = 0 if rng.random() < 0.08 else rng.choice(sizes)
+        if rows := [_row(rng, table, n, has_nulls) for n in range(size)]:
             store.sql(f"INSERT INTO {table} VALUES {', '.join(rows)}")
+
+
+def _change(store, rng):
+    for table in "ab":
+        number = rng.randrange(9)
+        store.sql(f"DELETE FROM {table} WHERE id = ?", (number,))
+        store.sql(f"INSERT INTO {table} VALUES {_row(rng, table, number, has_nulls=False)}")
 
 
 def _filter(rng, t):
@@ -136,7 +145,7 @@ def outcome(result, is_ordered=False):
     except CrescandoError as error:
         return type(error), str(error).partition("\n")[0]
     rows = list(map(repr, answer.rows()))
-    return answer.names, [each.type for each in answer._columns], rows if is_ordered else sorted(rows)
+    return answer.names, answer.types, rows if is_ordered else sorted(rows)
 
 
 @contextmanager
@@ -158,10 +167,16 @@ def compare(seeds, storages=3):
                 loaded = seed // STATEMENTS_PER_LOAD
                 load(store, random.Random(f"tables {loaded}"))
             sql, is_ordered = statement(seed)
-            run.reset_mock()
-            found = outcome(lambda sql=sql: store.sql_nowait(sql).result(), is_ordered)
+            # Vary whether keys are sent, and whether the cached dimensions are out of date.
+            with patch.object(layout, "FEW_KEYS", 2 if seed % 3 == 0 else layout.FEW_KEYS):
+                if seed % 2:
+                    outcome(lambda sql=sql: store.sql(sql))
+                    _change(store, random.Random(seed))
+                run.reset_mock()
+                found = outcome(lambda sql=sql: store.sql_nowait(sql).result(), is_ordered)
             is_shared = not run.called
             counts["shared" if is_shared else "duckdb"] += 1
+            counts["with_rows"] += len(found) == 3 and bool(found[2])
             expected = outcome(lambda sql=sql: store.sql(in_duckdb(sql)), is_ordered)
             # Which rows a failing expression meets depends on the plan.
             if found != expected and not (expected[1] == "division by zero" and is_shared):

@@ -21,6 +21,7 @@ from crescando.errors import (
     UnknownTableError,
 )
 from tests.scale import scaled
+from tests.sql.joins import in_duckdb
 
 SETUP = [
     *(f"CREATE TABLE {name} (id INT PRIMARY KEY, x INT, s TEXT)" for name in "abc"),
@@ -139,7 +140,7 @@ def random_query(rng):
 def test_pushdown_does_not_change_random_joins(store, sqlite):
     for seed in range(scaled(80, 2000)):
         query = random_query(random.Random(seed))
-        assert Counter(store.sql(query)) == Counter(sqlite.execute(query)), query
+        assert Counter(store.sql(in_duckdb(query))) == Counter(sqlite.execute(query)), query
 
 
 @pytest.mark.parametrize(

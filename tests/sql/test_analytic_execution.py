@@ -16,7 +16,7 @@ from crescando.client.sql.analytic import database, extracts
 from crescando.errors import DeadlineError, ReadCancelledError, StatementError
 
 ENDLESS = "SELECT count(*) FROM generate_series(1, 1000000000000000) n WHERE n % 7 = 3"
-JOIN = "SELECT sum(a.n + b.n) FROM a JOIN b USING (id)"
+JOIN = "SELECT sum(a.n + b.n) FROM a FULL JOIN b USING (id)"
 
 
 @pytest.fixture
@@ -78,6 +78,19 @@ def test_one_table_is_pinned_only_if_a_read_is_too_large(store, monkeypatch):
     assert store.sql("SELECT count(*) FROM a, a z").rows() == [(4,)]
     with pytest.raises(crescando.errors.SnapshotExpiredError):
         pins[0].renew()
+
+
+def test_the_keys_of_a_filtered_table_filter_its_partner(store, monkeypatch):
+    def counted(*args):
+        pages = list(read(*args))
+        rows.append(sum(map(len, pages)))
+        return pages
+
+    read, rows = extracts.read_pinned, []
+    monkeypatch.setattr(extracts, "read_pinned", counted)
+
+    query = "SELECT a.n, rank() OVER () FROM a JOIN b USING (id) WHERE b.n = 20"
+    assert (store.sql(query).rows(), sum(rows)) == ([(20, 1)], 2)
 
 
 def test_a_desk_can_fetch_with_ordinary_reads(store, monkeypatch):

@@ -55,6 +55,12 @@ def test_output_names_and_ordinals_stay():
     assert lift(sql) == (sql.replace("'a = 2'", " ? "), ("a = 2",))
 
 
+def test_literals_of_joins_and_subqueries_are_lifted():
+    sql = "SELECT a = 1 FROM t JOIN u ON b = {} JOIN v WHERE k IN (SELECT c = 1 FROM w WHERE d > {})"
+
+    assert lift(sql.format(2, 3)) == (sql.format(" ? ", " ? "), (2, 3))
+
+
 def test_generated_statements_agree_with_the_analytic_path(monkeypatch):
     lookup, shared = executor.Executor._lifted, []
 

@@ -58,7 +58,7 @@ def test_wrong_results_and_unlisted_errors_are_reported():
 def test_planted_bugs_are_not_mistaken_for_differences(monkeypatch):
     # Both statements match patterns of listed differences.
     divided = "SELECT x.pk / 2 * 2 FROM t x, t y GROUP BY x.pk"
-    joined = "SELECT t.pk / 1 FROM t LEFT JOIN u USING (pk) WHERE u.pk IS NULL"
+    joined = "WITH unused AS (SELECT 1) SELECT t.pk / 1 FROM t LEFT JOIN u USING (pk) WHERE u.pk IS NULL"
     records = [
         *SETUP,
         Statement(3, "CREATE TABLE u (pk INTEGER PRIMARY KEY)", False),

@@ -15,7 +15,8 @@ same order.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any
 
 import numpy as np
@@ -23,6 +24,7 @@ import numpy as np
 from crescando.client.binder.bind import Binder
 from crescando.client.data.columns import take
 from crescando.client.expressions.expression import ColumnName, Expr, Ordering
+from crescando.client.expressions.parameters import NOW, Rebind, Slot, fill
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.expressions.evaluate import evaluate, matches
 from crescando.engine.expressions.frame import Frame
@@ -30,7 +32,7 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.values import Value, from_column, sort_keys, to_column
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column, Term
-from crescando.errors import ReadFailedError
+from crescando.errors import ReadFailedError, TypeMismatchError
 from crescando.protocol.result_block import FEW_ROWS
 from crescando.schema import ColumnDef, TableSchema
 
@@ -149,12 +151,25 @@ def _binder(columns: Sequence[ColumnDef], values: Mapping[int | str, Any]) -> Bi
     return Binder(TableSchema("answer", tuple(columns), columns[0].name), values)
 
 
+BOUND_MAX = 1024
+"""Entries in `BoundTerms`; each combination of parameter types has its own."""
+
+BoundTerms = dict[Hashable, tuple[Term, Sequence[Slot]]]
+"""A plan's bound expressions. The keys hold their identities, so the plan must keep the expressions alive."""
+
+
 class Rows:
     """Evaluates expressions on the rows of a result; a `ReadFailedError` names `clause`."""
 
     def __init__(
-        self, names: Sequence[str], columns: Sequence[Column], clause: str, values: Mapping[int | str, Any]
+        self,
+        names: Sequence[str],
+        columns: Sequence[Column],
+        clause: str,
+        values: Mapping[int | str, Any],
+        bound: BoundTerms | None = None,
     ) -> None:
+        self._bound = bound
         self.n_rows = len(columns[0])
         self.columns = columns
         self._names, self._clause, self._parameters = names, clause, values
@@ -170,10 +185,15 @@ class Rows:
         """Return the rows on which a predicate is true."""
         if predicate is None:
             return self
+        rows = self.matching(predicate)
+        columns = [take(column, rows) for column in self.columns]
+        return Rows(self._names, columns, self._clause, self._parameters, self._bound)
+
+    def matching(self, predicate: Expr) -> np.ndarray:
+        """Return the numbers of the rows on which a predicate is true."""
         held, error = matches(self._value(predicate, is_predicate=True), self.n_rows)
         self._refuse(error)
-        columns = [take(column, held.nonzero()[0]) for column in self.columns]
-        return Rows(self._names, columns, self._clause, self._parameters)
+        return held.nonzero()[0]
 
     def computed(self, expression: Expr) -> Column:
         """Return an expression's value on every row."""
@@ -184,15 +204,27 @@ class Rows:
         return to_column(value)
 
     def _value(self, expression: Expr, *, is_predicate: bool) -> Value:
+        term, stored = self._term(expression, is_predicate)
+        with np.errstate(all="ignore"):
+            value = evaluate(term, Frame(self, Constants([[stored]]), None, 0, Evaluator()))
+        return value.spread(self.n_rows)
+
+    def _term(self, expression: Expr, is_predicate: bool) -> tuple[Term, tuple[Any, ...]]:
+        """Return a bound expression and its parameters."""
+        bound, values = self._bound, self._parameters
+        key = id(expression), is_predicate, *(each.type for each in self.columns), *map(type, values.values())
+        if bound is not None and (found := bound.get(key)) is not None:
+            with suppress(Rebind, TypeMismatchError):
+                return found[0], fill(found[1], values)
         definitions = [
             ColumnDef(name, self.columns[at].type, True, at) for at, name in enumerate(self._names)
         ]
         binder = _binder(definitions, self._parameters)
         term: Term = binder.predicate(expression) if is_predicate else binder.projection(expression)
-        constants = Constants([[tuple(slot.stored for slot in binder.slots)]])
-        with np.errstate(all="ignore"):
-            value = evaluate(term, Frame(self, constants, None, 0, Evaluator()))
-        return value.spread(self.n_rows)
+        is_reusable = binder.is_general and not any(slot.source is NOW for slot in binder.slots)
+        if bound is not None and is_reusable and len(bound) < BOUND_MAX:
+            bound[key] = term, binder.slots
+        return term, tuple(slot.stored for slot in binder.slots)
 
     def _refuse(self, error: np.ndarray | None) -> None:
         if error is not None and error.any():

@@ -19,7 +19,7 @@ from crescando.client.binder.template import AggregateCall, Params, Template
 from crescando.client.data.answer import Answer
 from crescando.client.data.columns import take
 from crescando.client.data.constant import INT64_MAX
-from crescando.client.execution.clauses import Rows, ordered
+from crescando.client.execution.clauses import BoundTerms, Rows, ordered
 from crescando.client.execution.dispatcher import Catalog, Desk
 from crescando.client.execution.handles import ReadHandle
 from crescando.client.execution.merge import Finish, Resent, count_row_answer, merged_groups, rows_answer
@@ -238,6 +238,7 @@ class GroupClauses:
         outputs = [term for _, term in select.items]
         self.keys = {repr(key): key for key in (select.group_by if select.is_grouped else outputs)}
         self.aggregates: dict[str, AggregateCall] = {}
+        self._bound: BoundTerms = {}
         if not select.names:
             self.keys = {}
         if select.is_distinct:
@@ -308,7 +309,9 @@ class GroupClauses:
         self, values: Values, offset: int, limit: int | None, columns: Sequence[Column]
     ) -> Sequence[Column]:
         """Return the output columns, given the keys and aggregates."""
-        rows = Rows([*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values)
+        rows = Rows(
+            [*self.keys, *self.aggregates], columns, "SELECT, HAVING or ORDER BY", values, self._bound
+        )
         rows = rows.where(self.having)
         outputs = list(map(rows.computed, self.outputs))
         keys = [(rows.computed(term), is_descending) for term, is_descending in self.order]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import time
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 
@@ -13,7 +13,7 @@ from crescando.client.data.answer import Answer
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import read_together
 from crescando.client.execution.merge import rows_answer
-from crescando.client.expressions.expression import Expr
+from crescando.client.expressions.expression import ColumnName, Expr, connect
 from crescando.client.sql.analytic.cancellation import Cancellation
 from crescando.client.sql.plans import Binding
 from crescando.errors import CrescandoError, ReadFailedError, ReadLostError
@@ -22,6 +22,9 @@ from crescando.schema import TableSchema
 
 LEASE_S = 60.0
 """Reading renews the lease, so it only bounds how long the pin of a failed client remains."""
+
+KEYS_MAX, KEY_BYTES_MAX = 4096, 1 << 18
+"""The size up to which the join keys of an extract filter the extracts that are read after it."""
 
 Pages = list[Answer]
 """The rows of one extract; there is at least one page."""
@@ -34,6 +37,19 @@ class Extract:
     schema: TableSchema
     columns: tuple[str, ...]
     where: Expr | None
+    partners: tuple[tuple[str, str, str], ...] = ()
+    """Each column that must equal a column of another extract, with that one's table and name."""
+
+    def narrowed(self, known: Mapping[str, Pages]) -> Expr | None:
+        """Return the predicate, restricted to the join keys of the small extracts among `known`."""
+        tests = [] if self.where is None else [self.where]
+        for column, table, name in self.partners:
+            if table in known and sum(map(len, known[table])) <= KEYS_MAX:
+                keys = {key for page in known[table] for key in page.column(name)}
+                if sum(len(key) for key in keys if isinstance(key, (str, bytes))) > KEY_BYTES_MAX:
+                    continue
+                tests.append(ColumnName(column).isin(keys - {None}))
+        return connect("and", *tests) if tests else None
 
     def check(self, schema: TableSchema) -> None:
         """Raise `SchemaChanged` unless the table was read with the schema that the query assumes."""
@@ -82,17 +98,18 @@ class Fetch:
     def _by_pin(self, desk: Desk) -> list[Pages]:
         pinned = pin(desk, [extract.schema.name for extract in self.extracts], LEASE_S, self._left_s())
         try:
-            tables: list[Pages] = []
-            for extract in self.extracts:
+            tables: dict[str, Pages] = {}
+            for extract in sorted(self.extracts, key=lambda each: each.where is None):
                 extract.check(pinned.ticket.schema(extract.schema.name))
-                tables.append([])
+                where, pages = extract.narrowed(tables), []
                 for part in pinned.parts(extract.schema.name, 1):
                     for page in read_pinned(
-                        desk, pinned.ticket, part, extract.columns, extract.where, (), self._left_s()
+                        desk, pinned.ticket, part, extract.columns, where, (), self._left_s()
                     ):
                         self.cancellation.check()
-                        tables[-1].append(page)
-            return tables
+                        pages.append(page)
+                tables[extract.schema.name] = pages
+            return [tables[extract.schema.name] for extract in self.extracts]
         finally:
             with suppress(CrescandoError):  # The lease ends it too.
                 pinned.close(timeout_s=0)

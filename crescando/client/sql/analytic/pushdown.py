@@ -96,8 +96,17 @@ class Pushdown:
             where = None
             if all(scan in filters for scan in scans):
                 where = connect("or", *(connect("and", *filters[scan]) for scan in scans))
-            extracts.append(Extract(schema, columns, where))
+            partners = self._partners(scans[0]) if len(scans) == 1 else ()
+            extracts.append(Extract(schema, columns, where, partners))
         return extracts
+
+    def _partners(self, scan: Scan) -> tuple[tuple[str, str, str], ...]:
+        return tuple(
+            (column, source.schema.name, name)
+            for (source, name), targets in self._equals.items()
+            for target, column in targets
+            if target is scan and not scan.schema.column(column).type.is_float
+        )
 
     def _implied(self) -> list[_Filter]:
         """Return the filters, with those on one column copied to the columns that must equal it."""

@@ -4,8 +4,8 @@ A filter on a dimension becomes a list of keys in the fact's read, and grouping 
 becomes grouping by the join key. The client joins the resulting groups or rows to the dimensions' rows.
 
 `query` resolves names, and `layout` derives the reads for a choice of the fact, which `plan` makes.
-`scheduler` collects statements, `rounds` sends their reads as one batch, and `merge` builds each result.
-A statement that does not fit, or that fails, runs in DuckDB instead.
+`scheduler` collects statements, `rounds` sends their reads as one batch, and `merge` and `states` build
+each result. A statement that does not fit, or that fails, runs in DuckDB instead.
 """
 
 from crescando.client.sql.joins.plan import SharedJoin, plan_join

@@ -50,7 +50,7 @@ class Keys:
         """Return the code of each row's value."""
         valid, values = column.valid, column.values
         if column.type.is_textual:
-            if not len(column.texts):
+            if not len(column.texts):  # There are no rows, or all are NULL.
                 return np.full(len(values), NULL)
             codes = self._of_strings(column.texts, values if valid is None else values * valid, known)
         elif self._dense is not None:
@@ -67,7 +67,8 @@ class Keys:
             if 8 * len(rows) < len(strings):
                 return self._looked_up([strings[row] for row in rows.tolist()])
             found = known[self, id(dictionary)] = dictionary, self._looked_up(strings)
-        return found[1].take(rows)
+        codes: I64 = found[1].take(rows)
+        return codes
 
     def _looked_up(self, strings: Sequence[Any]) -> I64:
         return np.fromiter(map(self._codes.get, strings, repeat(MISSING)), np.int64, len(strings))
@@ -141,7 +142,7 @@ class Dimension:
         """Return the probing rows that a semi or anti join keeps, given their codes in each of `keys`."""
         codes = self._code(parts)
         if kind == "not in" and self.n_rows:
-            return ((codes == MISSING) & (not self._has_null_key)).nonzero()[0]
+            return np.flatnonzero((codes == MISSING) & (not self._has_null_key))
         return (codes >= 0 if kind == "semi" else codes < 0).nonzero()[0]
 
     def pairs(self, kind: str, parts: Sequence[I64]) -> tuple[I64, I64]:
@@ -166,7 +167,10 @@ def expanded(starts: I64, counts: I64) -> tuple[I64, I64]:
 
 def with_unique_strings(column: Column) -> Column:
     """Return a column in which equal strings have equal codes."""
-    return to_column(from_column(column)) if column.type.is_textual else column
+    strings = column.texts
+    if not column.type.is_textual or (len(strings) <= 512 and len(set(strings.to_list())) == len(strings)):
+        return column
+    return to_column(from_column(column))
 
 
 def _with_null(column: Column) -> Column:

@@ -11,6 +11,7 @@ import msgspec
 from crescando.client.binder.bind import Binder
 from crescando.client.binder.sizes import checked_size
 from crescando.client.binder.template import AggregateCall, Template
+from crescando.client.execution.clauses import BoundTerms
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.expressions.expression import Call, ColumnName, Expr, Literal, Placeholder, connect
 from crescando.client.expressions.parameters import placeholders
@@ -33,7 +34,7 @@ from crescando.protocol.requests import Request
 from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING
 
-DIMENSION_ROWS_MAX = 1 << 16
+DIMENSION_ROWS_MAX = 1 << 17
 """Rows that a dimension may have after its filter."""
 
 KEY_COLUMNS_MAX = 3
@@ -62,7 +63,8 @@ class Link:
     """The columns that the client needs."""
     pushable: list[int] = field(default_factory=list)
     """The equalities whose keys can filter the fact."""
-    binding: Binding = field(init=False)
+    is_large: bool = False
+    """Whether only its filter makes the table small."""
     unfiltered_size: float = 0
     """The groups or rows of the last fact read that the keys did not filter."""
 
@@ -99,6 +101,8 @@ class Layout:
     def __init__(self, desk: Desk, query: JoinQuery, fact: Table) -> None:
         self._desk, self.query, self.fact = desk, query, fact
         self._names: dict[str, str] = {}
+        self.names = tuple(name for name, _ in query.items)
+        self.bound: BoundTerms = {}
         self.columns: dict[str, Expr] = {}
         conditions = list(query.conditions)
         self.links = _links(query, fact, conditions)
@@ -121,14 +125,7 @@ class Layout:
         ]
         for link in self.links:
             link.names = [name for name in used if split_name(name)[0] == link.table.number]
-            outputs = map(unnumbered, [*link.keys, *map(ColumnName, link.names)])
-            template = Template(
-                Kind.READ,
-                _where(link.filters),
-                tuple((f"c{n}", each) for n, each in enumerate(outputs)),
-                limit=Literal(DIMENSION_ROWS_MAX + 1),
-            )
-            link.binding = binding(desk, template, link.table.schema)
+        self._dimension_reads: dict[tuple[Link, bool], Binding] = {}
         self._reads: dict[Access, tuple[Binding, list[str]]] = {}
 
     def _is_on_fact(self, term: Expr) -> bool:
@@ -186,6 +183,18 @@ class Layout:
         """Whether the first rows of the result come from the first rows of the fact."""
         is_ordered = bool(self.order or not self.query.order_by)
         return self.groups is None and is_ordered and bool(self.query.node.args.get("limit"))
+
+    def dimension_request(self, link: Link, values: Values) -> Request:
+        """Return the read of a dimension: its keys, then `Link.names`."""
+        key = link, link.is_large
+        if key not in self._dimension_reads:
+            terms = map(unnumbered, [*link.keys, *map(ColumnName, link.names)])
+            outputs = tuple((f"c{n}", each) for n, each in enumerate(terms))
+            # Storage sorts the rows of a read that has a limit, so a small table is read without one.
+            limit = Literal(DIMENSION_ROWS_MAX + 1) if link.is_large else None
+            template = Template(Kind.READ, _where(link.filters), outputs, limit=limit)
+            self._dimension_reads[key] = binding(self._desk, template, link.table.schema)
+        return self._dimension_reads[key].request(values)
 
     def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> Access:
         """Send the keys that are few, or far fewer than the groups or rows that they would spare."""

@@ -14,42 +14,42 @@ from crescando.client.sql.joins.dimension import (
     Dimension,
     Keys,
     Translations,
-    expanded,
     with_unique_strings,
 )
 from crescando.client.sql.joins.layout import Access, Layout
-from crescando.client.sql.joins.query import Unshared, columns_of
+from crescando.client.sql.joins.query import columns_of
+from crescando.client.sql.joins.states import counted, merged, weighted
 from crescando.client.sql.plans import Values
 from crescando.engine.columns.sort_keys import I64
-from crescando.engine.expressions.aggregate import Accumulator, States, finish, merge_states
+from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.distinct import factorise, words
-from crescando.engine.expressions.values import Value, from_column
-from crescando.engine.statement.functions import aggregate_type
+from crescando.engine.expressions.values import Value
 from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import ReadOutcome
 from crescando.schema import DataType
 
-_CLAUSE = "a join"
 
-
-class Joined:
+class _Joined:
     """The rows of a join, as row numbers of its tables. Columns are gathered on demand."""
 
+    is_partial = False
+    """Whether the fact may have further rows. They all sort after the ones that were read."""
+
     def __init__(
-        self, names: Sequence[str], pages: Sequence[Sequence[Column]], n_rows: int, values: Values
+        self, layout: Layout, access: Access, values: Values, pages: Sequence[Sequence[Column]], n_rows: int
     ) -> None:
-        self._pages = {name: [page[n] for page in pages] for n, name in enumerate(names)}
-        self._values = values
+        self._layout, self._access, self._values = layout, access, values
+        self._pages = {name: [page[n] for page in pages] for n, name in enumerate(layout.read(access)[1])}
         self._fact: dict[str, Column] = {}
         self._others: list[tuple[Dimension, I64]] = []
         self.rows: I64 = np.arange(n_rows)
         """The fact's row or group in each row of the join, ascending."""
 
-    def join(
-        self, layout: Layout, access: Access, dimensions: Sequence[Dimension], known: Translations
-    ) -> None:
+    def join(self, dimensions: Sequence[Dimension], known: Translations) -> None:
         """Apply the joins and conditions that the fact's read has left to the client."""
-        for link, dimension, is_probed in zip(layout.links, dimensions, access.probed, strict=True):
+        for link, dimension, is_probed in zip(
+            self._layout.links, dimensions, self._access.probed, strict=True
+        ):
             if not is_probed:
                 continue
             parts = [self._codes(*pair, known) for pair in zip(dimension.keys, link.probes, strict=True)]
@@ -59,12 +59,12 @@ class Joined:
                 self._others.append((dimension, rows))
             else:
                 self._keep(dimension.survivors(link.table.kind, parts))
-        for condition in layout.residuals:
-            self._keep(self._evaluator(condition).where(condition).columns[0].values)
+        for condition in self._layout.residuals:
+            self._keep(self._evaluator(condition).matching(condition))
 
     def _codes(self, keys: Keys, probe: Expr, known: Translations) -> I64:
         if not isinstance(probe, ColumnName) or probe.name not in self._pages:
-            return keys.codes(self.computed(probe), known)
+            return keys.codes(self._computed(probe), known)
         # Page by page, because the reads of a batch share each page's dictionary.
         return np.concatenate([keys.codes(each, known) for each in self._pages[probe.name]])[self.rows]
 
@@ -74,25 +74,80 @@ class Joined:
 
     def _column(self, name: str) -> Column:
         if name not in self._pages:
-            return next(_gathered(x.columns[name], rows) for x, rows in self._others if name in x.columns)
+            dimension, rows = next(each for each in self._others if name in each[0].columns)
+            return _compact(_gathered(dimension.columns[name], rows))
         if name not in self._fact:
-            pages = [
-                x if len(x.texts) <= 2 * len(x) else take(x, np.arange(len(x))) for x in self._pages[name]
-            ]
-            self._fact[name] = with_unique_strings(unite(pages))
+            self._fact[name] = with_unique_strings(unite(list(map(_compact, self._pages[name]))))
         return _gathered(self._fact[name], self.rows)
 
     def _evaluator(self, term: Expr) -> Rows:
-        """Return the columns that an expression reads, after one of row numbers."""
-        names, numbers = list(dict.fromkeys(columns_of(term))), np.arange(len(self.rows))
-        columns = [Column(DataType.INT64, numbers), *map(self._column, names)]
-        return Rows(["", *names], columns, _CLAUSE, self._values)
+        names = list(dict.fromkeys(columns_of(term)))
+        columns = [Column(DataType.INT64, self.rows), *map(self._column, names)]
+        return Rows(["", *names], columns, "a join", self._values, self._layout.bound)
 
-    def computed(self, term: Expr) -> Column:
+    def _computed(self, term: Expr) -> Column:
         """Return an expression's value on every row. Equal strings have equal codes."""
-        return (
-            self._column(term.name) if isinstance(term, ColumnName) else self._evaluator(term).computed(term)
-        )
+        if isinstance(term, ColumnName):
+            return self._column(term.name)
+        return self._evaluator(term).computed(term)
+
+
+class FactGroups(_Joined):
+    """The join of a grouped read. A group may occur once per storage process."""
+
+    def __init__(self, layout: Layout, access: Access, values: Values, outcome: ReadOutcome) -> None:
+        pages = [each.block.partials.of_read(each.index) for each in outcome.groups]
+        self._sizes, keys, self._states = zip(*pages, strict=True)
+        self.size: int = sum(self._sizes)
+        super().__init__(layout, access, values, keys, self.size)
+
+    def result(self, offset: int, limit: int | None) -> Sequence[Column]:
+        """Return the output columns, after `join`."""
+        layout, pages = self._layout, list(zip(self._sizes, self._states, strict=True))
+        assert layout.groups is not None
+        counts = np.concatenate([finish(states[0], n).values for n, states in pages])[self.rows]
+        columns = list(map(self._computed, layout.keys))
+        if columns:
+            first, groups = factorise(_words(columns))
+            n_groups, columns = len(first), [_group_key(each, first) for each in columns]
+        else:
+            n_groups, groups = 1, np.zeros(len(counts), np.int64)
+        stored = list(layout.aggregates)
+        for name, call in layout.groups.aggregates.items():
+            if call.term is None:
+                columns.append(counted(counts, groups, n_groups))
+            elif name in stored:
+                own = [(n, states[stored.index(name)]) for n, states in pages]
+                columns.append(merged(own, self.rows, groups, n_groups))
+            else:
+                argument = self._computed(layout.arguments[name])
+                columns.append(weighted(call.function, argument, counts, groups, n_groups))
+        return layout.groups.apply(self._values, offset, limit, columns)
+
+
+class FactRows(_Joined):
+    """The join of a read that has requested `limit` rows from each storage process."""
+
+    def __init__(
+        self, layout: Layout, access: Access, values: Values, outcome: ReadOutcome, limit: int
+    ) -> None:
+        pages = [piece.columns for piece in outcome.pieces]
+        self.size = n_rows = sum(map(len, outcome.pieces))
+        self.is_partial = n_rows >= limit
+        if self.is_partial and access.is_sorted and layout.order:
+            names = layout.read(access)[1]
+            order = [(names.index(name), is_descending) for name, is_descending in layout.order]
+            pages, n_rows = [rows_answer(None, order, 0, limit)(outcome)._columns], limit
+            if not layout.is_order_complete:
+                # Rows that tie with the last one may be missing, and could precede it in the result.
+                peers = _words([with_unique_strings(_compact(pages[0][n])) for n, _ in order])
+                n_rows -= int(np.all([word == word[-1] for word in peers], axis=0).sum())
+        super().__init__(layout, access, values, pages, n_rows)
+
+    def result(self, offset: int, limit: int | None) -> Sequence[Column]:
+        """Return the output columns, after `join`."""
+        keys = [(self._computed(term), is_descending) for term, is_descending in self._layout.sort_keys]
+        return ordered(list(map(self._computed, self._layout.outputs)), keys, limit, offset)
 
 
 def _gathered(column: Column, rows: I64) -> Column:
@@ -100,126 +155,16 @@ def _gathered(column: Column, rows: I64) -> Column:
     return Column(column.type, column.values[rows], valid, column.dictionary)
 
 
+def _compact(column: Column) -> Column:
+    """Drop the unused strings of a dictionary, if they are many."""
+    return column if len(column.texts) <= 2 * len(column) else take(column, np.arange(len(column)))
+
+
 def _words(columns: Sequence[Column]) -> list[I64]:
     """Return integers that are equal where rows are, for columns without duplicate strings."""
     return [word for each in columns for word in words(Value(each.type, each.values, each.valid))]
 
 
-class FactGroups:
-    """The partial aggregates of a fact read. A group may occur once per storage process."""
-
-    is_partial = False
-
-    def __init__(self, outcome: ReadOutcome, names: Sequence[str], values: Values) -> None:
-        self._pages = [each.block.partials.of_read(each.index) for each in outcome.groups]
-        self.size = sum(page[0] for page in self._pages)
-        self.joined, self._values = (
-            Joined(names, [page[1] for page in self._pages], self.size, values),
-            values,
-        )
-
-    def result(self, layout: Layout, offset: int, limit: int | None) -> Sequence[Column]:
-        """Return the output columns, once `joined` is complete."""
-        joined, clauses = self.joined, layout.groups
-        assert clauses is not None
-        counts = np.concatenate([finish(states[0], n).values for n, _, states in self._pages])[joined.rows]
-        columns = list(map(joined.computed, layout.keys))
-        if columns:
-            first, groups = factorise(_words(columns))
-            n_groups, columns = len(first), [_group_key(each, first) for each in columns]
-        else:
-            n_groups, groups = 1, np.zeros(len(counts), np.int64)
-        stored = list(layout.aggregates)
-        for name, call in clauses.aggregates.items():
-            if call.term is None:
-                columns.append(_totals(groups, counts, n_groups))
-            elif name in stored:
-                columns.append(finish(self._merged(stored.index(name), groups), n_groups))
-            else:
-                argument = joined.computed(layout.arguments[name])
-                columns.append(_weighted(call.function, argument, counts, groups, n_groups))
-        return clauses.apply(self._values, offset, limit, columns)
-
-    def _merged(self, aggregate: int, groups: I64) -> States:
-        """Merge the states of the fact's groups, once for each row of the join that they occur in."""
-        parts, numbers, start, rows = [], [], 0, self.joined.rows
-        for n_groups, _, page in self._pages:
-            low, high = rows.searchsorted((start, start + n_groups)).tolist()
-            states, own = page[aggregate], rows[low:high] - start
-            counts = np.bincount(states.group, minlength=n_groups)
-            owners, at = expanded((counts.cumsum() - counts)[own], counts[own])
-            if states.values is not None:
-                entries = states.limb, states.digit, take(states.values, at)
-            else:
-                entries = states.limb[at], states.digit[at], None
-            parts.append(States(states.function, states.type, owners, *entries))
-            numbers.append(groups[low:high])
-            start += n_groups
-        return merge_states(parts, numbers)
-
-
 def _group_key(column: Column, rows: I64) -> Column:
-    key = take(column, rows) if column.type.is_textual else _gathered(column, rows)
+    key = _compact(_gathered(column, rows))
     return Column(key.type, key.values + 0, key.valid) if key.type.is_float else key  # -0.0 becomes 0.0.
-
-
-def _totals(groups: I64, counts: I64, n_groups: int) -> Column:
-    totals = np.zeros(n_groups, np.int64)
-    np.add.at(totals, groups, counts)
-    return Column(DataType.INT64, totals)
-
-
-def _weighted(function: str, argument: Column, counts: I64, groups: I64, n_groups: int) -> Column:
-    """Aggregate values of which each stands for `counts` rows."""
-    if function == "count":
-        return _totals(groups, counts if argument.valid is None else counts * argument.valid, n_groups)
-    aggregate_type(function, argument.type)  # Rejects, for example, a sum of strings.
-    accumulator, value = Accumulator(function, argument.type), from_column(argument)
-    if accumulator.keeps_values:
-        accumulator.add(groups, n_groups, value)
-        return finish(accumulator.states(), n_groups)
-    # A sum is exact as a list of digits, and so is its product with a count.
-    accumulator.add(np.arange(len(counts)), len(counts), value)
-    each = accumulator.states()
-    if int(np.abs(each.digit).max(initial=0)) * int(counts.sum()) >> 62:
-        raise Unshared
-    weighted = States(function, each.type, each.group, each.limb, each.digit * counts[each.group])
-    return finish(merge_states([weighted], [groups]), n_groups)
-
-
-class FactRows:
-    """The rows of a fact read, of which `fetched` were requested from each storage process.
-
-    Attributes
-    ----------
-    is_partial : bool
-        Whether the fact may have further rows. They all sort after the ones in `joined`.
-    """
-
-    def __init__(
-        self,
-        outcome: ReadOutcome,
-        names: Sequence[str],
-        values: Values,
-        layout: Layout,
-        fetched: int,
-        *,
-        is_sorted: bool,
-    ) -> None:
-        pages = [piece.columns for piece in outcome.pieces]
-        self.size = n_rows = sum(map(len, outcome.pieces))
-        self.is_partial = n_rows >= fetched
-        if self.is_partial and is_sorted and layout.order:
-            order = [(names.index(name), is_descending) for name, is_descending in layout.order]
-            pages = [rows_answer(None, order, 0, fetched)(outcome)._columns]
-            n_rows = len(pages[0][0])
-            if not layout.is_order_complete:
-                # Rows that tie with the last one may be missing, and could precede it in the result.
-                peers = _words([with_unique_strings(pages[0][n]) for n, _ in order])
-                n_rows -= int(np.all([word == word[-1] for word in peers], axis=0).sum())
-        self.joined = Joined(names, pages, n_rows, values)
-
-    def result(self, layout: Layout, offset: int, limit: int | None) -> Sequence[Column]:
-        """Return the output columns, once `joined` is complete."""
-        keys = [(self.joined.computed(term), is_descending) for term, is_descending in layout.sort_keys]
-        return ordered(list(map(self.joined.computed, layout.outputs)), keys, limit, offset)

@@ -84,6 +84,8 @@ class Layouts:
                 large = [each for each in large if counts[each] > DIMENSION_ROWS_MAX]
             fact = large[0] if large else max(self._layouts, key=sizes.__getitem__)
             layout = self._layouts.get(fact) if len(large) <= 1 else None
+            for link in layout.links if layout else ():
+                link.is_large = sizes[link.table] > DIMENSION_ROWS_MAX
             self._choice = layout, time.monotonic() + CHOICE_S
         if layout is None:
             raise Unshared

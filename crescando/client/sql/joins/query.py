@@ -19,6 +19,9 @@ from crescando.schema import TableSchema
 
 JoinKind = Literal["inner", "left", "semi", "anti", "not in"]
 
+TABLES_MAX = 12
+"""Planning takes time cubic in the number of tables."""
+
 _CLOCK = ("current_date", "current_timestamp")
 
 
@@ -67,7 +70,7 @@ class JoinQuery(Select):
             raise Unshared
         super().__init__(context, node)
         # Each use of the clock could be bound at another time.
-        if len(self.tables) < 2 or self._n_clocks > 1:
+        if not 2 <= len(self.tables) <= TABLES_MAX or self._n_clocks > 1:
             raise Unshared
 
     def _table(self, node: Node, kind: JoinKind) -> Table:

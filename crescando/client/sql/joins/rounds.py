@@ -28,12 +28,13 @@ from crescando.client.sql.joins.plan import Layouts
 from crescando.client.sql.joins.query import Unshared
 from crescando.client.sql.plans import Values
 from crescando.client.sql.select import row_bounds
-from crescando.protocol.requests import Request
+from crescando.errors import ReadFailedError
+from crescando.protocol.requests import ReadOutcome, Request
 
 ATTEMPTS = 5
 """Batches after which an unfinished statement runs in DuckDB."""
 
-FACT_ROWS_MAX = 1 << 17
+FACT_ROWS_MAX = 1 << 18
 """Rows or groups that the client joins. DuckDB is faster for more."""
 
 CACHE_BYTES = 64 << 20
@@ -169,56 +170,48 @@ class Round:
         known: Translations = {}
 
         def finish(statement: Statement) -> None:
-            fact, outcome = facts[statement], outcomes[statement].result()
-            dimensions = _dimensions(statement)
+            fact, pending, dimensions = facts[statement], outcomes[statement], _dimensions(statement)
+            if isinstance(pending.exception(), ReadFailedError):
+                # The keys may exclude the row that failed, or most of too many groups.
+                layout.observe(fact.access, float("inf"))
+            outcome = pending.result()
             if any(run_of[each.position] != run_of[outcome.position] for each in statement.reads):
                 return
             if not layout.covers(fact.access, fact.predicted, dimensions):
                 statement.n_mispredicted += 1
                 return
-            names, values = layout.read(fact.access)[1], statement.values
-            found: FactGroups | FactRows
-            if layout.groups is not None:
-                found = FactGroups(outcome, names, values)
-            else:
-                found = FactRows(outcome, names, values, layout, fact.limit, is_sorted=fact.access.is_sorted)
-            if self._is_complete(layout, statement, fact, found, dimensions, known):
-                names = [name for name, _ in layout.query.items]
-                statement.outcome = Answer.of(
-                    outcome.position, tuple(names), found.result(layout, *fact.bounds)
-                )
+            statement.outcome = self._answer(layout, statement, fact, outcome, known)
 
         self._each(finish)
 
-    def _is_complete(
-        self,
-        layout: Layout,
-        statement: Statement,
-        fact: _FactRead,
-        found: FactGroups | FactRows,
-        dimensions: Sequence[Dimension],
-        known: Translations,
-    ) -> bool:
-        """Perform the joins, and return whether they have all the rows that the result needs."""
-        layout.observe(fact.access, found.size)
+    def _answer(
+        self, layout: Layout, statement: Statement, fact: _FactRead, outcome: ReadOutcome, known: Translations
+    ) -> Answer | None:
+        """Return the result, or None if the fact must be read in another way."""
+        access, dimensions, (offset, limit) = fact.access, _dimensions(statement), fact.bounds
+        found: FactGroups | FactRows
+        if layout.groups is None:
+            found = FactRows(layout, access, statement.values, outcome, fact.limit)
+        else:
+            found = FactGroups(layout, access, statement.values, outcome)
+        layout.observe(access, found.size)
         if found.size > FACT_ROWS_MAX:
-            if layout.access(dimensions, may_push=True, is_sorted=fact.access.is_sorted) != fact.access:
-                return False
+            if layout.access(dimensions, may_push=True, is_sorted=access.is_sorted) != access:
+                return None
             self._layouts.decline()
             raise Unshared
-        found.joined.join(layout, fact.access, dimensions, known)
-        offset, limit = fact.bounds
-        if found.is_partial and (limit is None or len(found.joined.rows) < offset + limit):
+        found.join(dimensions, known)
+        if found.is_partial and (limit is None or len(found.rows) < offset + limit):
             statement.overfetch *= 32
-            layout.observe(fact.access, float("inf"))
-            return False
-        return True
+            layout.observe(access, float("inf"))
+            return None
+        return Answer.of(outcome.position, layout.names, found.result(offset, limit))
 
     def _bind_dimensions(
         self, layout: Layout, statement: Statement, reads: dict[Hashable, _DimensionRead]
     ) -> None:
         for link in layout.links:
-            request = link.binding.request(statement.values)
+            request = layout.dimension_request(link, statement.values)
             key = link, id(request.shape), request.parameters
             if key not in reads:
                 reads[key] = _DimensionRead(link, key, request, self._cache.get(key))
