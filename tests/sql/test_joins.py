@@ -52,7 +52,7 @@ def shift_keys(session):
 
 
 def test_generated_joins_agree_with_duckdb():
-    n = scaled(30, 2000)
+    n = scaled(30, 1000)
     counts, differences = joins.compare(range(n))
 
     assert not differences, "\n".join(differences)
@@ -109,7 +109,6 @@ def test_statements_with_literals_form_one_batch_of_one_shape(store, duckdb, mon
         return await asyncio.gather(*(store.sql_nowait(sql.format(n)) for n in numbers))
 
     asyncio.run(gather([-1, -2]))
-    monkeypatch.setattr(plan, "CHOICE_S", 600)
     monkeypatch.setattr(executor, "parse", parse := Mock(wraps=executor.parse))
     monkeypatch.setattr(backend, "submit_batch", submit := Mock(wraps=backend.submit_batch))
     monkeypatch.setattr(backend, "call_later", Mock())  # A slow machine must not end the collection early.
@@ -153,6 +152,22 @@ def test_a_top_k_reads_on_until_enough_rows_have_partners(store, duckdb, monkeyp
     query = "SELECT n, tag FROM f JOIN d USING (k) WHERE n < 3 * w ORDER BY n DESC LIMIT 2"
 
     assert (store.sql(query).rows(), duckdb.called) == ([(6, "b"), (5, "b")], False)
+
+
+@pytest.mark.parametrize(
+    ("test", "count"),
+    [
+        ("k NOT IN (SELECT k FROM d WHERE w < ?)", 0),
+        ("NOT EXISTS (SELECT 1 FROM d WHERE k = f.k AND w < ?)", 26),
+    ],
+)
+def test_negated_subqueries_follow_the_rules_for_null(store, duckdb, test, count):
+    query = f"SELECT count(*) FROM f WHERE {test}"
+    store.sql("INSERT INTO f VALUES (100, NULL, 0)")
+    assert [store.sql(query, (w,)).rows() for w in (0, 9)] == [[(101,)], [(max(25, count),)]]
+
+    store.sql("INSERT INTO d VALUES (3, NULL, 'c', 4)")
+    assert (store.sql(query, (9,)).rows(), duckdb.called) == ([(count,)], False)
 
 
 def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):

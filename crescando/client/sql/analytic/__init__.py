@@ -1,4 +1,4 @@
-"""Queries that shared scans cannot answer: general joins, subqueries, windows and set operations, run in DuckDB.
+"""Queries that scans cannot answer: general joins, subqueries, windows and set operations, run in DuckDB.
 
 Start with `query`. `compiler`, `scalars` and `terms` turn a parse tree into DuckDB's SQL; `scope` resolves
 names and `pushdown` selects the filters for storage. `extracts` reads the tables and `database` runs the

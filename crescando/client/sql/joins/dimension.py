@@ -111,7 +111,7 @@ class Dimension:
     ) -> None:
         self.fingerprint, columns = fingerprint(outcome), _copied(outcome)
         self.n_rows = len(columns[0])
-        self._has_null_key = columns[0].valid is not None and not columns[0].valid.all()
+        self.has_null_key = columns[0].valid is not None and not columns[0].valid.all()
         self.n_bytes = 3 * sum(map(len, self.fingerprint)) + 150 * self.n_rows + 40_000
         self.columns = {
             name: with_unique_strings(_with_null(column) if is_outer else column)
@@ -142,7 +142,7 @@ class Dimension:
         """Return the probing rows that a semi or anti join keeps, given their codes in each of `keys`."""
         codes = self._code(parts)
         if kind == "not in" and self.n_rows:
-            return np.flatnonzero((codes == MISSING) & (not self._has_null_key))
+            return np.flatnonzero((codes == MISSING) & (not self.has_null_key))
         return (codes >= 0 if kind == "semi" else codes < 0).nonzero()[0]
 
     def pairs(self, kind: str, parts: Sequence[I64]) -> tuple[I64, I64]:

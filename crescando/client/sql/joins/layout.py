@@ -68,9 +68,22 @@ class Link:
     unfiltered_size: float = 0
     """The groups or rows of the last fact read that the keys did not filter."""
 
+    @property
+    def is_negated(self) -> bool:
+        """Whether the join keeps the rows without a match."""
+        return self.table.kind in ("anti", "not in")
+
+    def test(self, key: Expr) -> Expr:
+        """Return the condition on a key of the fact, with an empty list."""
+        if self.table.kind == "anti":
+            return ~key.isin(()) | key.is_null()
+        return ~key.isin(()) if self.is_negated else key.isin(())
+
     def is_filter(self, dimension: Dimension) -> bool:
         """Return whether the list of keys does all the work of this join."""
-        is_single = dimension.is_unique or self.table.kind == "semi"
+        if self.table.kind == "not in" and (dimension.has_null_key or not dimension.n_rows):
+            return False
+        is_single = dimension.is_unique or self.table.kind != "inner"
         return is_single and not self.names and len(self.keys) == len(self.pushable) == 1
 
 
@@ -114,10 +127,11 @@ class Layout:
         terms = self._plan_rows() if self.groups is None else self._plan_groups(self.groups)
         self._needed = list(self.columns)
         for link in self.links:
-            if link.table.kind in ("inner", "semi"):
+            if link.table.kind != "left":
                 link.pushable = [n for n, each in enumerate(link.probes) if self._is_on_fact(each)]
             link.probes = list(map(self._split, link.probes))
-            if self.groups is None and link.filters and (not self.filters or self.can_limit):
+            is_selective = link.filters or link.is_negated
+            if self.groups is None and is_selective and (not self.filters or self.can_limit):
                 link.unfiltered_size = float("inf")
         terms += self.residuals + [each for link in self.links for each in link.probes]
         used = [
@@ -202,7 +216,8 @@ class Layout:
         for link, dimension in zip(self.links, dimensions, strict=True):
             n_keys = max([0, *(len(dimension.keys[n].values) for n in link.pushable)])
             pays = n_keys <= FEW_KEYS or 4 * n_keys < link.unfiltered_size
-            pushed.append(may_push and bool(link.pushable) and pays)
+            is_valid = link.is_filter(dimension) if link.is_negated else bool(link.pushable)
+            pushed.append(may_push and is_valid and pays)
             probed.append(not (pushed[-1] and link.is_filter(dimension)))
         return Access(tuple(pushed), tuple(probed), is_sorted)
 
@@ -232,7 +247,7 @@ class Layout:
             if is_probed:
                 names += (x for probe in link.probes for x in columns_of(probe) if x in self.columns)
             if is_pushed:
-                lists += [self.columns[next(columns_of(link.probes[n]))].isin(()) for n in link.pushable]
+                lists += [link.test(self.columns[next(columns_of(link.probes[n]))]) for n in link.pushable]
         names = list(dict.fromkeys(names))
         terms = tuple((f"c{n}", self.columns[name]) for n, name in enumerate(names))
         template = Template(Kind.READ, _where(self.filters, *lists))
@@ -266,7 +281,7 @@ class Layout:
         tests: Any = where.args[-len(lists) :] if where.op == "and" else (where,)
         parameters = list(request.parameters)
         for test, (keys, _) in zip(tests, lists, strict=True):
-            parameters[test.args[1].index] = keys
+            parameters[_list_index(test)] = keys
         ranges, bytes_max = request.ranges, self._desk.backend.request_bytes_max
         if ranges != (FULL_RING,):
             ranges = key_ranges(self.fact.schema, where, tuple(parameters))
@@ -284,6 +299,11 @@ def binding(desk: Desk, template: Template, schema: TableSchema) -> Binding:
 def count_template(conditions: Sequence[Expr]) -> Template:
     """Return the read that counts a table's rows."""
     return Template(Kind.READ, _where(conditions), aggregates=(("n", ROW_COUNT),))
+
+
+def _list_index(test: Any) -> int:
+    """Return the number of the list parameter in a bound `Link.test`."""
+    return int(test.args[1].index) if test.op == "in" else _list_index(test.args[0])
 
 
 def _where(filters: Sequence[Expr], *lists: Expr) -> Expr | None:

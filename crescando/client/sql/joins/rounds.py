@@ -1,6 +1,6 @@
 """A round executes the statements of one shared join that were submitted together.
 
-It sends the reads of all their dimensions and facts as one batch, in which equal dimension reads occur once.
+It sends the reads of all their dimensions and facts as one batch, in which equal reads occur once.
 
 Invariants:
 
@@ -163,14 +163,21 @@ class Round:
     def _attempt(self, layout: Layout) -> Steps[None]:
         facts = self._each(lambda statement: _fact_read(layout, statement))
         reads = list(dict.fromkeys(each for statement in facts for each in statement.reads))
-        sent = yield from self.read([each.request for each in (*reads, *facts.values())])
+        requests = [each.request for each in reads]
+        slots: dict[Hashable, int] = {}
+        slot_of: dict[Statement, int] = {}
+        for statement, fact in facts.items():
+            key = id(fact.request.shape), fact.request.parameters
+            slot_of[statement] = slots.setdefault(key, len(requests))
+            if slot_of[statement] == len(requests):
+                requests.append(fact.request)
+        sent = yield from self.read(requests)
         self._refresh(reads, sent)
         run_of = _runs([each.result().position for each in sent if each.exception() is None])
-        outcomes = dict(zip(facts, sent[len(reads) :], strict=True))
         known: Translations = {}
 
         def finish(statement: Statement) -> None:
-            fact, pending, dimensions = facts[statement], outcomes[statement], _dimensions(statement)
+            fact, pending, dimensions = facts[statement], sent[slot_of[statement]], _dimensions(statement)
             if isinstance(pending.exception(), ReadFailedError):
                 # The keys may exclude the row that failed, or most of too many groups.
                 layout.observe(fact.access, float("inf"))

@@ -60,7 +60,7 @@ class JoinHandle(_Handle[Answer]):
     def result(self, timeout_s: float | None = None) -> Answer:
         """Block until the query completes and return its result."""
         self._desk.check_process()
-        self._scheduler.flush()
+        self._scheduler.hurry()
         return super().result(timeout_s)
 
     def cancel(self) -> None:
@@ -155,6 +155,11 @@ class Scheduler:
 
     def _on_timer(self, collecting: dict[Layouts, Round]) -> None:
         if collecting is self._collecting:
+            self.hurry()
+
+    def hurry(self) -> None:
+        """Start the collected rounds in a worker, where no signal can interrupt other callers' statements."""
+        if self._collecting:
             self._workers.submit(Future(), self.flush)
 
     def flush(self) -> None:
