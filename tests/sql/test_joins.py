@@ -25,7 +25,8 @@ def cluster():
 
 
 @pytest.fixture
-def store(cluster, request):
+def store(cluster, request, monkeypatch):
+    monkeypatch.setattr(plan, "CHOICE_S", 600)
     with cluster.session(request.node.originalname) as session:
         session.sql("DROP TABLE IF EXISTS f, d")
         session.sql("CREATE TABLE f (id INT PRIMARY KEY, k INT, n INT)")
@@ -168,6 +169,12 @@ def test_negated_subqueries_follow_the_rules_for_null(store, duckdb, test, count
 
     store.sql("INSERT INTO d VALUES (3, NULL, 'c', 4)")
     assert (store.sql(query, (9,)).rows(), duckdb.called) == ([(count,)], False)
+
+
+def test_equal_strings_of_a_large_dictionary_form_one_group(store):
+    store.table("d").insert([(n, 9, f"{n}", 0) for n in range(3, 40)]).result()
+
+    assert store.sql(GROUPS).rows() == [("a", 25, 1200), ("b", 50, 2 * 1225 + 3 * 1250)]
 
 
 def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):

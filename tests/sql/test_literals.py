@@ -56,7 +56,7 @@ def test_output_names_and_ordinals_stay():
 
 
 def test_literals_of_joins_and_subqueries_are_lifted():
-    sql = "SELECT a = 1 FROM t JOIN u ON b = {} JOIN v WHERE k IN (SELECT c = 1 FROM w WHERE d > {})"
+    sql = "SELECT a = 1 FROM t JOIN u ON b = {} JOIN v WHERE k IN (SELECT c = 1 FROM w) AND d > {}"
 
     assert lift(sql.format(2, 3)) == (sql.format(" ? ", " ? "), (2, 3))
 

@@ -21,7 +21,8 @@ _END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning|join|inn
 _PART = re.compile(
     rf"(?P<operands>(?:[=<>]|like\s)\s*+{_ONE}{_END}|between\s++{_ONE}\s++and\s++{_ONE}{_END}"
     rf"|in\s*+\(\s*+{_ONE}(?:\s*+,\s*+{_ONE})*+\s*+\))"
-    r"|(?P<start>(?:where|set|join)\b)|(?P<nested>select\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
+    r"|(?P<start>(?:where|set|join)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
+    r"|(?P<nested>select\b)|(?P<source>from\b)"
     r"|(?P<refused>(?:filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
     rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{_STRING}|"[^"]*+"',
     re.IGNORECASE,
@@ -44,14 +45,19 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
         return " ? "
 
     pieces: list[str] = []
-    at, is_active, is_ended, is_query = 0, False, False, verb[0][-1] in "tT"
+    at, is_query = 0, verb[0][-1] in "tT"
+    is_active = is_paused = is_ended = False  # The outputs of a subquery are a pause.
     try:
         for part in _PART.finditer(text, verb.end()):
             kind = part.lastgroup
             if kind == "refused" or (kind == "nested" and not is_query):
                 return None
-            if kind in ("stop", "nested"):
-                is_active, is_ended = False, is_ended or kind == "stop"
+            if kind == "stop":
+                is_active, is_ended = False, True
+            elif kind == "nested":
+                is_active, is_paused = False, is_active or is_paused
+            elif kind == "source":
+                is_active, is_paused = is_active or (is_paused and not is_ended), False
             elif kind == "start":
                 # In a query, SET can only be a name.
                 is_active |= not is_ended and not (is_query and part[0].lower() == "set")

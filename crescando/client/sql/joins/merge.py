@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 import numpy as np
 
-from crescando.client.data.columns import take, unite
+from crescando.client.data.columns import unite
 from crescando.client.execution.clauses import Rows, ordered
 from crescando.client.execution.merge import rows_answer
 from crescando.client.expressions.expression import ColumnName, Expr
@@ -23,7 +23,7 @@ from crescando.client.sql.plans import Values
 from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.aggregate import finish
 from crescando.engine.expressions.distinct import factorise, words
-from crescando.engine.expressions.values import Value
+from crescando.engine.expressions.values import Value, distinct_codes
 from crescando.engine.statement.shape import Column
 from crescando.protocol.requests import ReadOutcome
 from crescando.schema import DataType
@@ -156,8 +156,12 @@ def _gathered(column: Column, rows: I64) -> Column:
 
 
 def _compact(column: Column) -> Column:
-    """Drop the unused strings of a dictionary, if they are many."""
-    return column if len(column.texts) <= 2 * len(column) else take(column, np.arange(len(column)))
+    """Drop the unused strings of a dictionary, if they are many. Unlike `take`, it never repeats a string."""
+    if len(column.texts) <= 2 * len(column):
+        return column
+    codes = column.values if column.valid is None else column.values * column.valid
+    used, codes = distinct_codes(codes, len(column.texts))
+    return Column(column.type, codes.astype(np.int32), column.valid, column.texts.take(used))
 
 
 def _words(columns: Sequence[Column]) -> list[I64]:
