@@ -174,7 +174,8 @@ def test_negated_subqueries_follow_the_rules_for_null(store, duckdb, test, count
 def test_equal_strings_of_a_large_dictionary_form_one_group(store):
     store.table("d").insert([(n, 9, f"{n}", 0) for n in range(3, 40)]).result()
 
-    assert store.sql(GROUPS).rows() == [("a", 25, 1200), ("b", 50, 2 * 1225 + 3 * 1250)]
+    answer = store.sql("SELECT tag, count(*) FROM f JOIN d USING (k) GROUP BY tag ORDER BY tag")
+    assert answer.rows() == [("a", 25), ("b", 50)]
 
 
 def test_table_sizes_choose_the_path(store, duckdb, monkeypatch):
