@@ -96,9 +96,10 @@ class Dataset:
                 case "like":
                     return f"{count} {word} LIKE ?", (f"%{r[word][1:4]}%",)
                 case "join-large":
-                    return f"{join} {place} = ? GROUP BY region", (r[place],)
+                    return f"{join} {place} = ? AND {other} <> ? GROUP BY region", (r[place], r[other])
                 case "join-small":
-                    return f"{join} seats = ? GROUP BY region", (rng.choice(self.small["seats"]).as_py(),)
+                    low = rng.randrange(980)
+                    return f"{join} seats BETWEEN ? AND ? GROUP BY region", (low, low + 19)
                 case "key-read":
                     return f"SELECT {amount} FROM {t} WHERE id = ?", (r["id"],)
                 case "key-update":
@@ -147,5 +148,5 @@ def dataset(name: str, copies: int = 10, rows: int | None = None) -> Dataset:
         large = pa.concat_tables(tickets(size, 1 + i, i * size).select(names) for i in range(copies))
     large = large.take(rng.permutation(len(large))).add_column(0, "id", pa.array(np.arange(len(large))))
     labels = large[names[0]].drop_null().unique()[:4000]
-    region, seats = (rng.integers(limit, size=len(labels)) for limit in (20, 50))
+    region, seats = (rng.integers(limit, size=len(labels)) for limit in (20, 1_000))
     return Dataset(name, large, pa.table({"label": labels, "region": region, "seats": seats}))
