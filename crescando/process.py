@@ -31,6 +31,8 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
         core states its watermarks anew when the session is back.
     execute : Any or None
         Slow work for the driver's worker; its completion returns as an input.
+    background : Any or None
+        Like `execute`, but the two may run at the same time.
     wake_at_s : float or None
         When to call again if nothing arrives before.
     stop : str
@@ -42,6 +44,7 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
     connect: list[ProcessId] = []
     send: list[tuple[ProcessId, Any]] = []
     execute: Any = None
+    background: Any = None
     wake_at_s: float | None = None
     stop: str = ""
 
@@ -75,7 +78,7 @@ class ProcessCore(Protocol):
         ...
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Take the completion of `Output.execute`."""
+        """Take the completion of `Output.execute` or `Output.background`."""
         ...
 
     def flush(self, now_s: float) -> Output:

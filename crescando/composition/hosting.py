@@ -2,7 +2,7 @@
 
 All of them share one event loop; slow work goes to the scanning threads and
 comes back into the loop. A brief cycle runs in the loop while those are idle, which saves two thread
-switches. Everything here but `identify` is for the loop's thread.
+switches. Deferred scans have a thread of their own. Everything here but `identify` is for the loop's thread.
 """
 
 from __future__ import annotations
@@ -25,6 +25,7 @@ from crescando.roles.storage.core import Storage
 from crescando.roles.storage.cycles import Executed, Execution
 from crescando.roles.storage.persistence import Persistence
 from crescando.roles.storage.scheduler.backpressure import MEASURE_S, Memory
+from crescando.roles.storage.scheduler.deferred import Slice, Sliced
 from crescando.roles.supervisor.core import Super
 from crescando.routing.ecast.router import Router
 from crescando.runtime.loop import LoopThread
@@ -198,12 +199,28 @@ class Processes:
 
         # Looked up on the class: the adapter of a plug-in, which may block, has no such method.
         is_brief = getattr(type(engine), "is_brief", None)
+        defers_all = getattr(type(engine), "defers_all", None)
 
-        def execute(work: Execution) -> None:
+        def runs_inline(work: Execution) -> bool:
+            if not work.is_light or self._n_scanning or not is_brief:
+                return False
+            if is_brief(hosted.engine, work.steps[0]):
+                work.defers = False
+                return True
+            return defers_all is not None and defers_all(hosted.engine, work.steps[0])
+
+        def execute(work: Execution | Slice) -> None:
             if hosted.engine is None:
                 return
+            if isinstance(work, Slice):
+                resume = partial(work.run, hosted.engine, perf_counter)
+                self._scanner.background.submit(
+                    resume if meter is None else meter.scanning(resume),
+                    partial(self._executed, hosted, pump, 0),
+                )
+                return
             scan: Callable[[], Executed]
-            if work.is_light and not self._n_scanning and is_brief and is_brief(hosted.engine, work.steps[0]):
+            if runs_inline(work):
                 # Reading the CPU clock is a system call, which a lone operation does not justify.
                 is_lone = len(work.steps[0]) == 1  # type: ignore[arg-type]
                 scan = partial(work.run, hosted.engine, perf_counter, None if is_lone else worked_s)
@@ -212,7 +229,7 @@ class Processes:
             scan = partial(work.run, hosted.engine, perf_counter, worked_s)
             self._n_scanning += 1
             self._scanner.submit(
-                scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump)
+                scan if meter is None else meter.scanning(scan), partial(self._executed, hosted, pump, 1)
             )
 
         def stopped(reason: str) -> None:
@@ -257,17 +274,19 @@ class Processes:
             hosted.pump.stop()
             hosted.forget(reason)
 
-    def _finish(self, hosted: Hosted, pump: Pump, result: Executed) -> None:
-        if result.n_bytes and isinstance(hosted.core, Storage):
+    def _finish(self, hosted: Hosted, pump: Pump, result: Executed | Sliced) -> None:
+        if isinstance(result, Executed) and result.n_bytes and isinstance(hosted.core, Storage):
             BUDGET.update(hosted.core.memory)
         hosted.cycle_s += result.took_s
         pump.executed(result)
 
-    def _executed(self, hosted: Hosted, pump: Pump, result: Any, error: Exception | None) -> None:
-        """Bring a cycle's end from the scanning thread into the loop."""
+    def _executed(
+        self, hosted: Hosted, pump: Pump, n_cycles: int, result: Any, error: Exception | None
+    ) -> None:
+        """Bring the end of a cycle or slice from the scanning thread into the loop."""
 
         def take() -> None:
-            self._n_scanning -= 1
+            self._n_scanning -= n_cycles
             if error is None:
                 self._finish(hosted, pump, result)
             else:

@@ -7,7 +7,7 @@ batching or the physical layout.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Hashable, Sequence
 from typing import Any, NamedTuple, Protocol, Self, runtime_checkable
 
 import msgspec
@@ -485,4 +485,51 @@ class Reclaiming(Protocol):
 
     def reclaim(self) -> None:
         """Free that memory; called between cycles, and cheap if nothing has changed."""
+        ...
+
+
+class DeferredScan(Protocol):
+    """Long reads that share one scan of a snapshot. Later reads may join until it is started.
+
+    ``n_reads`` is the number of reads, and 0 once all are answered or cancelled. Scans with the same
+    ``lane`` could have shared their work. `start` and `release` are called while the engine is not in use.
+    """
+
+    @property
+    def n_reads(self) -> int: ...
+
+    @property
+    def lane(self) -> Hashable: ...
+
+    def start(self) -> None:
+        """Accept no further reads, and become independent of the engine's tables."""
+        ...
+
+    def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
+        """Take at least one step, continue at most until `should_pause`, and return the new results.
+
+        Runs concurrently with the engine's methods. Any scan thread may call `should_pause`.
+        """
+        ...
+
+    def cancel(self, names: Collection[tuple[ProcessId, int]]) -> None:
+        """Cancel reads by sender and number. After `start`, it may be called during `resume`."""
+        ...
+
+    def release(self) -> None:
+        """Free the snapshot of a scan without reads."""
+        ...
+
+
+class Deferring(Protocol):
+    """The capability to answer long reads later, while further operations execute."""
+
+    def execute_or_defer(
+        self, operations: Sequence[Entry], cancelled: Cancelled | None = None
+    ) -> list[Results]:
+        """Like `execute`, but leave long reads to `deferred`. Their results are the same."""
+        ...
+
+    def deferred(self) -> Sequence[DeferredScan]:
+        """Return the scans that are not released, oldest first. They may run in any order."""
         ...

@@ -33,7 +33,8 @@ class Pump:
     transport : Transport
     scheduler : Scheduler
     execute : callable, optional
-        Called with `Output.execute`; calls `executed` when the work is done, possibly at once.
+        Called with `Output.execute` and `Output.background`; calls `executed` when the work is done,
+        possibly at once.
     after_turn : callable, optional
         Called with the core after each turn, to collect what users wait for.
     stopped : callable, optional
@@ -209,6 +210,8 @@ class Pump:
             self._transport.flush()
         if output.execute is not None and self._execute is not None:
             self._execute(output.execute)
+        if output.background is not None and self._execute is not None:
+            self._execute(output.background)
         if output.stop:
             logger.warning("process %s stopped itself: %s", self.core.me, output.stop)
             self.stop()

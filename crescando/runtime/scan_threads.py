@@ -41,16 +41,25 @@ class ScanThreads:
     ----------
     n : int
         How many there are, and so how much work is done at once.
+    name : str, optional
     """
 
-    def __init__(self, n: int) -> None:
+    def __init__(self, n: int, name: str = "crescando-scan") -> None:
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
         self._is_closed = False
         self._threads = [
-            threading.Thread(target=self._run, name=f"crescando-scan-{i}", daemon=True) for i in range(n)
+            threading.Thread(target=self._run, name=f"{name}-{i}", daemon=True) for i in range(n)
         ]
         for thread in self._threads:
             thread.start()
+        self._background: ScanThreads | None = None
+
+    @property
+    def background(self) -> ScanThreads:
+        """One more thread, for work that must not delay the others. It starts on first use."""
+        if self._background is None:
+            self._background = ScanThreads(0 if self._is_closed else 1, "crescando-scan-background")
+        return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
         """Have work done, and be told; after `close` neither happens."""
@@ -62,6 +71,8 @@ class ScanThreads:
         for _ in self._threads:
             self._work.put(None)
         end_s = time.monotonic() + timeout_s
+        if self._background is not None:
+            self._background.close(timeout_s)
         for thread in self._threads:
             thread.join(max(0.0, end_s - time.monotonic()))
 

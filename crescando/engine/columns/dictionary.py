@@ -11,7 +11,7 @@ whole and put in place at once, so that two who do it do no harm.
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Callable, Iterable
 from typing import Any, NamedTuple
 
 import numpy as np
@@ -91,6 +91,7 @@ class Pool:
         "_table",
         "_texts",
         "_translations",
+        "_views",
         "binary",
         "longest",
     )
@@ -108,6 +109,8 @@ class Pool:
         self._ranks: I32 = _NO_RANKS
         self._texts: Texts | None = None
         self._translations: dict[tuple[int, bool], tuple[Pool, int, int, I64]] = {}
+        self._views: tuple[Callable[[], Pool | None], ...] = ()
+        """Weak references to the views that may share the hash table."""
         if len(first):
             self.intern_texts(first)
         else:
@@ -233,6 +236,13 @@ class Pool:
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
         self._place()
+        if self._views and any(
+            (view := each()) is not None and view._table is self._table for each in self._views
+        ):
+            found = self._find(heap, starts, lengths, hashes)
+            if found.min(initial=0) >= 0:
+                return found.astype(np.int32)
+            self._table = self._table.copy()
         codes = np.empty(0, np.int32)
         done, n = 0, len(hashes)
         self._make_room(lengths)

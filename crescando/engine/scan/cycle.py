@@ -8,7 +8,8 @@ answered at once from the rows that no write touches.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections import deque
+from collections.abc import Callable, Iterator, Sequence
 from functools import partial
 
 import numpy as np
@@ -27,6 +28,7 @@ from crescando.engine.scan.read.collapse import Collapse
 from crescando.engine.scan.read.collector import Families
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.task import Part, Search
+from crescando.engine.scan.working_memory import MemoryGuard
 from crescando.engine.scan.write.capture import Recorder
 from crescando.engine.scan.write.inserts import KeySlots, arrive
 from crescando.engine.scan.write.matches import Found
@@ -102,26 +104,62 @@ class Cycle:
 
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
         """Match all rows, in one part or several."""
-        matcher, table, n_parts = self._matcher, self._table, 1
-        if workers.width > 1:
-            n_looks = matcher.n_looks + (0 if self._slots is None else self._slots.n_looks)
-            n_parts = min(workers.width, max(int(table.n_stored * n_looks) // PART_LOOKS_MIN, 1))
+        divided = self._divide(block_rows or self._block_rows(), workers)
+        parts = self._make_parts(len(divided))
+        workers.run([partial(part.scan, own, cancelled) for part, own in zip(parts, divided, strict=True)])
+        self._join(parts)
+
+    def scan_in_steps(
+        self, block_rows: int | None, workers: Workers, cancelled: Cancelled, should_pause: Callable[[], bool]
+    ) -> Iterator[None]:
+        """Like `scan`, but yield after a block when `should_pause`.
+
+        Raises
+        ------
+        Overflow
+            If several reads together hold more memory than the table.
+        """
+        guard = MemoryGuard(self._table, self._groups)
+        block_rows = block_rows or guard.block_rows(self._block_rows())
+        queues = [deque(guard.ramped(blocks)) for blocks in self._divide(block_rows, workers)]
+        parts = self._make_parts(len(queues))
+
+        def feed(part: Part, queue: deque[Block]) -> Iterator[Block]:
+            while queue:
+                yield queue.popleft()
+                guard.check(part.readers, len(parts))
+                if should_pause():
+                    return
+
+        while left := [(part, queue) for part, queue in zip(parts, queues, strict=True) if queue]:
+            yield
+            workers.run([partial(part.scan, feed(part, queue), cancelled) for part, queue in left])
+        self._join(parts)
+
+    def _block_rows(self) -> int:
         is_cut = self._coverage is not None and any(self._coverage.is_cut)
-        n_whole = sum(len(self._groups[index].members) for index in matcher.whole)
-        block_rows = block_rows or matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
+        n_whole = sum(len(self._groups[index].members) for index in self._matcher.whole)
+        return self._matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
+
+    def _divide(self, block_rows: int, workers: Workers) -> list[list[Block]]:
+        """Return the blocks of each part."""
+        table, n_parts = self._table, 1
+        if workers.width > 1:
+            n_looks = self._matcher.n_looks + (0 if self._slots is None else self._slots.n_looks)
+            n_parts = min(workers.width, max(int(table.n_stored * n_looks) // PART_LOOKS_MIN, 1))
         divided = table.parts(n_parts, block_rows)
         if slow := [group for group in self._groups if self._has_long_strings(group)]:
             divided = [[x for block in blocks for x in self._cancellable(block, slow)] for blocks in divided]
-        if n_parts == 1:
-            self._first.scan(divided[0], cancelled)
-        else:
-            matcher.get_ready()
-            parts = [self._first, *(Part(self._search, self._found.fresh()) for _ in divided[1:])]
-            workers.run(
-                [partial(part.scan, blocks, cancelled) for part, blocks in zip(parts, divided, strict=True)]
-            )
-            for part in parts[1:]:
-                self._first.join(part)
+        return divided
+
+    def _make_parts(self, n_parts: int) -> list[Part]:
+        if n_parts > 1:
+            self._matcher.get_ready()
+        return [self._first, *(Part(self._search, self._found.fresh()) for _ in range(1, n_parts))]
+
+    def _join(self, parts: Sequence[Part]) -> None:
+        for part in parts[1:]:
+            self._first.join(part)
         for slots, images in zip(self._first.slots, self._first.slot_images, strict=True):
             self._slot_images[slots] = images
 
@@ -149,11 +187,22 @@ class Cycle:
         if recorder is None and self._is_plain_load():
             self._append()
         elif self._origins.n_rows or self._incoming:
-            self._replay(recorder)
+            self._replay(recorder).write_back()
         for reader in self._readers.all():
             answers.read(reader, workers)
         for group in self._writes:
             answers.wrote(group, self._tally)
+
+    def answer_in_steps(self, answers: Answers, workers: Workers, cancelled: Cancelled) -> Iterator[None]:
+        """Like `finish`, but only answer the reads, and leave the table unchanged."""
+        if self._origins.n_rows or self._incoming:
+            yield
+            self._replay(None)
+        for reader in self._readers.all():
+            yield
+            if cancelled():
+                reader.cancel(cancelled())
+            answers.read(reader, workers)
 
     def _is_plain_load(self) -> bool:
         """Say whether the batch only brings new rows of distinct keys, so that no order matters."""
@@ -172,7 +221,7 @@ class Cycle:
             self._tally.affected(rows.group.order[rows.operation], rows.arc)
             self._table.take_in(rows.arc, rows.values, rows.position)
 
-    def _replay(self, recorder: Recorder | None) -> None:
+    def _replay(self, recorder: Recorder | None) -> Images:
         images = self._make_images()
         writer = Writer(self._table, images, self._tally, self._evaluator, recorder)
         for rows in self._incoming.values():
@@ -193,7 +242,7 @@ class Cycle:
             self._evaluator,
         )
         replay.run(self._found.counts())
-        images.write_back()
+        return images
 
     def _rematch(
         self, images: Images, rows: I64, indices: list[int], start: int, stop: int

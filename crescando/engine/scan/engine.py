@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import inf
 from operator import attrgetter
-from typing import Any
+from typing import Any, cast
 
 import numpy as np
 
@@ -27,26 +27,37 @@ from crescando.engine.scan.bulk.pinned import ScanPin
 from crescando.engine.scan.bulk.range_snapshot import ScanImage, take_in
 from crescando.engine.scan.bulk.staging import Loads
 from crescando.engine.scan.cycle import Cycle
+from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations, Logged
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.read import lone
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.scan.results import Answers
+from crescando.engine.scan.working_memory import Overflow, halve
 from crescando.engine.scan.write.capture import Recorder
 from crescando.engine.scan.write.direct import Direct
 from crescando.engine.scan.write.writer import Tally
 from crescando.engine.statement.arcs import check_held, checked_arcs
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
-from crescando.engine.statement.operations import Entry, Members, Plain, by_shape, last_position, merge
+from crescando.engine.statement.operations import (
+    Entry,
+    Interleaved,
+    Members,
+    Plain,
+    by_shape,
+    last_position,
+    merge,
+)
 from crescando.engine.statement.shape import Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.export import export_columns
+from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import Table
 from crescando.engine.validate import StaleShape, validate_parameters
 from crescando.engine.write_results import Written
 from crescando.errors import InvariantError, StatementError
 from crescando.schema import TableSchema
-from crescando.types import NO_POSITION, KeyRange, Scope
+from crescando.types import NO_POSITION, KeyRange, ProcessId, Scope
 
 _PLANS_MAX = 4_096
 
@@ -55,6 +66,8 @@ _BRIEF_BYTES = 8 << 20
 
 _BRIEF_TABLE_ROWS = 1 << 20
 """The largest table that a brief batch may scan."""
+
+_Steps = list[tuple[LoadStep, Written | Failed]]
 
 _COUNTERS = (
     "cycles",
@@ -77,9 +90,13 @@ class ScanEngine:
         Rows per block; by default chosen for each pass.
     workers : Workers, optional
         The threads that scan; by default the calling thread.
+    long_rows : int, optional
+        `execute_or_defer` defers the scans of tables with at least this many rows.
     """
 
-    def __init__(self, block_rows: int | None = None, workers: Workers = IN_TURN) -> None:
+    def __init__(
+        self, block_rows: int | None = None, workers: Workers = IN_TURN, long_rows: int = LONG_ROWS
+    ) -> None:
         self._block_rows = block_rows
         self._workers = workers
         self._arcs: tuple[KeyRange, ...] = ()
@@ -99,9 +116,11 @@ class ScanEngine:
         self._loads = Loads(self._tables)
         self._samples: dict[int, Sample] = {}
         """By table; none where rows, columns or texts go, since a sample may keep texts alive."""
+        self._generations = Generations(self._tables, long_rows)
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine; see `Engine.set_arcs`."""
+        self._generations.close_all()
         self._samples.clear()
         self._arcs = checked_arcs(arcs)
         for table in self._tables.values():
@@ -130,6 +149,7 @@ class ScanEngine:
         table = self._tables.get(piece.table)
         if table is None:
             raise InvariantError(f"received a chunk of table {piece.table}, which does not exist")
+        self._generations.close_all()
         take_in(table, piece)
 
     def adopt(self, other: Engine) -> None:
@@ -139,6 +159,7 @@ class ScanEngine:
         if other._tables.keys() != self._tables.keys():
             raise InvariantError("the shadow engine has not caught up: its tables differ")
         arcs = checked_arcs(sorted((*self._arcs, *other._arcs)))
+        self._generations.close_all()
         self._loads.merge(other._loads)
         for table_id, table in self._tables.items():
             table.adopt(other._tables[table_id])
@@ -175,11 +196,13 @@ class ScanEngine:
 
     def drop_table(self, table: int) -> None:
         """Drop a table and free its rows."""
+        self._generations.close_all()
         self._tables.pop(table, None)
         self._samples.pop(table, None)
 
     def alter_table(self, schema: TableSchema) -> None:
         """Apply a new schema to a table; see `Engine.alter_table`."""
+        self._generations.close_all()
         self._samples.pop(schema.id, None)
         self._tables[schema.id].alter(schema, self._kin(schema.id))
 
@@ -189,14 +212,99 @@ class ScanEngine:
 
     def execute(self, operations: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
         """Execute operations in log order; see `Engine.execute`."""
+        return self._execute(operations, cancelled, defers=False)
+
+    def execute_or_defer(
+        self, operations: Sequence[Entry], cancelled: Cancelled | None = None
+    ) -> list[Results]:
+        """Execute all operations but long reads; see `Deferring`."""
+        return self._execute(operations, cancelled, defers=True)
+
+    def defers_all(self, operations: Sequence[Entry]) -> bool:
+        """Whether `execute_or_defer` would return at once, having deferred every operation."""
+        plain = [each for each in operations if isinstance(each, Operation)]
+        lanes = self._generations.lanes(plain, self._plan)
+        if self._untidy or len(plain) < len(operations) or not all(id(each.shape) in lanes for each in plain):
+            return False
+        return not any(self._tables[table].needs_compaction for table, _ in lanes.values())
+
+    def deferred(self) -> Sequence[Generation]:
+        """Return the scans that are not released; see `Deferring`."""
+        return tuple(self._generations.pending)
+
+    def _execute(
+        self, operations: Sequence[Entry], cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
         if not operations:
             return []
         if self._untidy:
             self._tidy_up(self._untidy.pop())
         results: list[Results] = []
         for plain, told in self._stretches(operations):
-            results += self._execute_plain(plain, told, cancelled)
+            generations = self._generations
+            if not (defers or generations.follows_writes):
+                results += self._execute_plain(plain, told, cancelled).results(self._executed)
+                continue
+            entries = [x for each in plain for x in (each.split() if type(each) is Interleaved else (each,))]
+            results += self._execute_logged(cast("list[Logged]", entries), told, cancelled, defers=defers)
         return results
+
+    def _execute_logged(
+        self, entries: list[Logged], told: _Steps, cancelled: Cancelled | None, *, defers: bool
+    ) -> list[Results]:
+        """Execute what shares a pass on the live tables, and keep the generations informed."""
+        generations = self._generations
+        lanes = generations.lanes(entries, self._plan) if defers else {}
+        if not (lanes or generations.follows_writes):
+            return self._execute_plain(entries, told, cancelled).results(self._executed)
+        early = generations.prepare(entries, lanes)
+        rest = [each for each in entries if id(each.shape) not in lanes]
+        if not (rest or told):
+            generations.log(entries, lanes, early, (), 0, self._run)
+            return []
+        n_dirty = self._counters["dirty_rows"]
+        answers = self._execute_plain(rest, told, cancelled)
+        n_dirty = self._counters["dirty_rows"] - n_dirty
+        generations.log(entries, lanes, early, answers.transactions.refused, n_dirty, self._run)
+        return answers.results(self._executed)
+
+    def _run(self, generation: Generation, sample: Sample, answers: Answers) -> Iterator[bool]:
+        """Execute a generation; see `generations.Runner`."""
+        table, entries = generation.frozen.snapshot.table, generation.entries
+        self._count(generation.n_reads)
+        self._counters["rows_scanned"] += table.n_stored
+        if len(entries) == 1 and isinstance(only := entries[0], Operation):
+            plan = self._plan(only.shape, table)
+            assert isinstance(plan, Plan)
+            if lone.qualifies(plan, table) and (rows := lone.read_alone(plan, table, sample, only)):
+                answers.add(only.sender, rows)
+                return
+        shapes = by_shape(entries)
+        n_operations = sum(len(members) for _, members in shapes)
+        groups = self._group(table, [each for each in shapes if each[0].kind is Kind.READ], answers)
+        # The live table has reported the failures of the writes.
+        unreported = Answers(each.sender for each in entries)
+        groups += self._group(table, [each for each in shapes if each[0].kind is not Kind.READ], unreported)
+
+        def cancelled() -> Collection[tuple[ProcessId, int]]:
+            return generation.cancelled
+
+        batches = [groups] if any(group.plan.is_read for group in groups) else []
+        while batches:
+            yield False
+            groups = batches.pop()
+            cycle = Cycle(table, groups, table.arcs, n_operations, self._evaluator, sample)
+            try:
+                for _ in cycle.scan_in_steps(self._block_rows, self._workers, cancelled, generation.pauses):
+                    yield False
+            except Overflow:
+                batches += reversed(halve(groups))
+                continue
+            for _ in cycle.answer_in_steps(answers, self._workers, cancelled):
+                yield False
+            del cycle
+            if batches:
+                yield True
 
     def capture(self, tables: Collection[int]) -> None:
         """Record the changes of these tables; see `ChangeCapture`."""
@@ -236,32 +344,29 @@ class ScanEngine:
         share = min([sample.peak(each) for each in plan.comparisons if each.is_point], default=1.0)
         return max(width, 32) * share * table.n_stored
 
-    def _stretches(
-        self, operations: Sequence[Entry]
-    ) -> Iterator[tuple[list[Plain], list[tuple[LoadStep, Written | Failed]]]]:
+    def _stretches(self, operations: Sequence[Entry]) -> Iterator[tuple[list[Plain], _Steps]]:
         """Give what shares a pass, with the steps of loads that are executed beside it and what they did.
 
         A step that no visible row depends on hinders no pass.
         """
         plain: list[Plain] = []
-        told: list[tuple[LoadStep, Written | Failed]] = []
+        told: _Steps = []
         for entry in operations:
             if not isinstance(entry, LoadStep):
                 plain.append(entry)
                 continue
-            if plain and not isinstance(entry.work, (Begin, Stage)):
-                yield plain, told
-                plain, told = [], []
+            if not isinstance(entry.work, (Begin, Stage)):
+                if plain:
+                    yield plain, told
+                    plain, told = [], []
+                self._generations.close_all()
             told.append((entry, self._loads.execute(entry)))
         if plain or told:
             yield plain, told
 
     def _execute_plain(
-        self,
-        operations: list[Plain],
-        told: list[tuple[LoadStep, Written | Failed]],
-        cancelled: Cancelled | None,
-    ) -> list[Results]:
+        self, operations: Sequence[Plain], told: _Steps, cancelled: Cancelled | None
+    ) -> Answers:
         """Execute what shares a pass."""
         senders = [*map(attrgetter("sender"), operations), *(step.sender for step, _ in told)]
         answers = Answers(senders)
@@ -284,7 +389,7 @@ class ScanEngine:
         if told:
             self._executed = max(self._executed, told[-1][0].position)
         self._count(n_operations)
-        return answers.results(self._executed)
+        return answers
 
     def _read_alone(self, operation: Plain, answers: Answers) -> bool:
         """Answer a read without a cycle, if possible."""
@@ -301,7 +406,9 @@ class ScanEngine:
             self._counters["rows_scanned"] += table.n_stored
         return rows is not None
 
-    def _execute_cycles(self, operations: list[Plain], answers: Answers, cancelled: Cancelled | None) -> int:
+    def _execute_cycles(
+        self, operations: Sequence[Plain], answers: Answers, cancelled: Cancelled | None
+    ) -> int:
         """Run one cycle per table; return the number of operations."""
         by_table: dict[int, list[tuple[Shape, Members]]] = {}
         n_operations = 0
@@ -334,6 +441,7 @@ class ScanEngine:
 
     def reclaim(self) -> None:
         """Free the memory of deleted rows and unused strings; see `Reclaiming`."""
+        self._generations.release_unused()
         for table_id, table in self._tables.items():
             if table.reclaim():
                 self._samples.pop(table_id, None)
@@ -377,21 +485,22 @@ class ScanEngine:
         May be called from another thread during execution; the values are then approximate.
         """
         tables = list(self._tables.values())
-        pinned = self._kept_bytes(self._pins)
+        pins = [each() for each in self._pins]
+        snapshots = [*pins, *(each() for each in self._images), *self._generations.snapshots]
         return {
             "rows": sum(table.n_rows for table in tables),
             "staged_rows": sum(table.n_hidden for table in tables),
             "loads": self._loads.n_open,
-            "bytes": sum(table.n_bytes for table in tables) + self._kept_bytes((*self._images, *self._pins)),
-            "pinned_bytes": pinned,
+            "bytes": sum(table.n_bytes for table in tables) + self._kept_bytes(snapshots),
+            "pinned_bytes": self._kept_bytes(pins),
             **self._counters,
             "compactions": sum(table.n_compactions for table in tables),
         }
 
-    def _kept_bytes(self, kept_by: Iterable[weakref.ref[ScanImage] | weakref.ref[ScanPin]]) -> int:
-        """Give what is in memory for some images and pins only."""
+    def _kept_bytes(self, kept_by: Iterable[ScanImage | ScanPin | TableSnapshot | None]) -> int:
+        """Return the memory that only some snapshots retain."""
         kept: dict[int, int] = {}
-        for image in (each() for each in kept_by):
+        for image in kept_by:
             if image is not None:
                 kept |= image.array_bytes()
         if kept:

@@ -76,6 +76,14 @@ class Answers:
         """Tell what a step of a load did."""
         self._parts[sender][3 if isinstance(outcome, Failed) else 2].append(outcome)
 
+    def take(self, executed: int) -> list[Results]:
+        """Return the results of reads collected since the last call, without empty ones."""
+        senders = list(self._parts)
+        self._parts = {sender: parts for sender, parts in self._parts.items() if any(parts)}
+        results = self.results(executed)
+        self._parts = {sender: ([], [], [], []) for sender in senders}
+        return results
+
     def results(self, executed: int) -> list[Results]:
         """Give the `Results` of each sender, further ones for long answers; `process` is left to the role."""
         for sender, fault in self.transactions.failed():

@@ -82,7 +82,7 @@ class Part:
         self.slots += other.slots
         self.slot_images += [first + images for images in other.slot_images]
 
-    def scan(self, blocks: Sequence[Block], cancelled: Cancelled | None = None) -> None:
+    def scan(self, blocks: Iterable[Block], cancelled: Cancelled | None = None) -> None:
         """Match every block: gather the rows that writes may change, answer reads on the others."""
         known: Collection[tuple[ProcessId, int]] = ()
         remaining = None

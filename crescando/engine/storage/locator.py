@@ -65,6 +65,14 @@ class Locator:
         """Whether the next lookup in a segment of this size rebuilds the buckets."""
         return n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
 
+    def adopt(self, other: Locator) -> None:
+        """Take over the state of another locator of the same rows, if that has indexed more of them.
+
+        Its arrays can be shared because they are replaced, never changed.
+        """
+        if (other._n_built, other._n_rows) > (self._n_built, self._n_rows):
+            vars(self).update(vars(other))
+
     def _update(self, segment: Stored) -> None:
         n_rows = segment.n_rows
         is_due = self.is_due(n_rows)

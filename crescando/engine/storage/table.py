@@ -319,6 +319,13 @@ class Table(Holding):
         return grown if grown and not self.shares_pools else []
 
     @property
+    def needs_compaction(self) -> bool:
+        """Whether `compact` may move or recode many rows."""
+        return bool(self._grown_pools()) or any(
+            each.is_sparse and each.n_rows > SMALL_ROWS for each in self.all_segments()
+        )
+
+    @property
     def needs_upkeep(self) -> bool:
         """Whether the next key operation may first compact, recode or index many rows."""
         has_key = bool(self.schema.primary_key)

@@ -58,6 +58,7 @@ from crescando.roles.storage.reporting import Reporter
 from crescando.roles.storage.scheduler.admission import Admitted
 from crescando.roles.storage.scheduler.backpressure import Memory, Restraint
 from crescando.roles.storage.scheduler.budget import Load, Mean
+from crescando.roles.storage.scheduler.deferred import DeferredScans, Sliced
 from crescando.routing.base import ExpelledEvent, Multicast, ReadsEvent, StableEvent
 from crescando.routing.batch import Delivery, Message
 from crescando.routing.control import Follow, Votes, decode_control
@@ -166,6 +167,7 @@ class Storage:
         """Reads that clients have called off since the last turn."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         """What may be left out of the running cycle; its thread looks at it."""
+        self.deferred = DeferredScans()
         self._out = Output()
 
     @property
@@ -180,13 +182,13 @@ class Storage:
 
     @property
     def executed(self) -> int:
-        """The position up to which everything is executed."""
+        """The position up to which all writes are executed; reads below it may be queued or deferred."""
         return self.reporter.executed
 
     @property
     def is_idle(self) -> bool:
         """Whether everything delivered is executed and no cycle is running."""
-        return not (self._is_busy or self.waiting or self.certifier.held)
+        return not (self._is_busy or self.waiting or self.certifier.held or self.deferred)
 
     @property
     def held(self) -> Scope:
@@ -195,14 +197,16 @@ class Storage:
 
     @property
     def n_queued(self) -> int:
-        """How many operations wait for a cycle."""
-        return len(self.waiting)
+        """How many operations wait for a cycle or a deferred scan."""
+        return len(self.waiting) + self.deferred.n_reads
 
     @property
     def n_bytes_queued(self) -> int:
         """What queued and executing work takes."""
         held = self.certifier.held
-        return self.waiting.n_bytes + self._cycle_bytes + (held.n_bytes if held else 0)
+        return (
+            self.waiting.n_bytes + self._cycle_bytes + self.deferred.n_bytes + (held.n_bytes if held else 0)
+        )
 
     # Inputs.
 
@@ -281,9 +285,16 @@ class Storage:
             case _:
                 self.multicast.on_message(peer, message, now_s)
 
-    def on_executed(self, result: Executed, now_s: float) -> None:
-        """Take a cycle's end: keep what writes did, send each client its results."""
+    def on_executed(self, result: Executed | Sliced, now_s: float) -> None:
+        """Take the end of a cycle or slice: keep what writes did, send each client its results."""
+        if isinstance(result, Sliced):
+            self.deferred.on_sliced(result)
+            self.memory.is_stale = True
+            self.reporter.report(result.results)
+            return
         self._is_busy = False
+        if result.deferred and self._load is not None:
+            self.deferred.on_cycle(result.deferred, self._cycle_bytes // max(self._load.n, 1))
         self._cycle_bytes = 0
         if self._load is not None:
             self._load.learn(result.worked_s)
@@ -348,6 +359,11 @@ class Storage:
         for client, numbers in self._called_off.items():
             self._call_off(client, numbers)
         self._called_off.clear()
+        if self.deferred and not self._out.stop:
+            if not self._is_busy:
+                self.deferred.between_cycles(self._cancelled, has_queued=self._has_operations)
+                self._cancelled = frozenset()
+            self._out.background = self.deferred.next_slice()
         if not self._is_busy and not self._out.stop and (self._has_operations or self._has_other_work):
             self._start_cycle(now_s)
         self.certifier.flush(now_s)
@@ -397,6 +413,8 @@ class Storage:
         return self.pins.has_work or (not self.copies.is_idle and self.copies.has_work)
 
     def _start_cycle(self, now_s: float) -> None:
+        if self.deferred.is_saturated:
+            return
         cycle = self._out.execute = self._next_cycle()
         self._is_busy, self._busy_since_s = True, now_s
         if self.persistence is not None:
@@ -427,8 +445,10 @@ class Storage:
         """Drop reads for whose answers nobody waits, wherever they are; writes happen."""
         left = self.arrivals.call_off(client, numbers)
         self.reporter.call_off(client, numbers)
-        if self._is_busy:
-            self._cancelled |= {(client, number) for number in left}
+        if self._is_busy or self.deferred:
+            names = {(client, number) for number in left}
+            self.deferred.cancel(names)
+            self._cancelled |= names
 
     # Into the engine.
 

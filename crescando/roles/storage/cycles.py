@@ -10,9 +10,9 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
-from typing import Any
+from typing import Any, cast
 
-from crescando.engine.base import Cancelled, Engine, Explained, Reclaiming, Results
+from crescando.engine.base import Cancelled, DeferredScan, Deferring, Engine, Explained, Reclaiming, Results
 from crescando.engine.statement.operations import Entry
 from crescando.engine.statement.shape import Shape
 from crescando.protocol.messages import Weighs
@@ -120,6 +120,8 @@ class Execution:
     validation: Validation | None = None
     """Set if the steps may contain commits."""
     now_s: float = 0.0
+    defers: bool = True
+    """Whether an engine that can defer long reads does so."""
 
     def run(
         self,
@@ -138,11 +140,26 @@ class Execution:
             Gives seconds of the calling thread's processor time, so that it learns what they cost;
             `clock` if there is none.
         """
+        # Looked up on the class, since the adapter of a plug-in forwards any attribute.
+        if not (self.defers and hasattr(type(engine), "execute_or_defer")):
+            return self._run(engine, engine.execute, clock, processor)
+        deferring = cast("Deferring", engine)
+        done = self._run(engine, deferring.execute_or_defer, clock, processor)
+        done.deferred = deferring.deferred()
+        return done
+
+    def _run(
+        self,
+        engine: Engine,
+        execute: Callable[[Sequence[Entry], Cancelled | None], list[Results]],
+        clock: Callable[[], float] | None,
+        processor: Callable[[], float] | None,
+    ) -> Executed:
         processor = processor or clock
         begin_s = 0.0 if clock is None else clock()
         busy_from_s = 0.0 if processor is None else processor()
         if self.is_light and self.journal is None and self.pins.images.is_idle:
-            only = tuple(engine.execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
+            only = tuple(execute(self.steps[0], self.cancelled))  # type: ignore[arg-type]
             took_s = 0.0 if clock is None else clock() - begin_s
             worked_s = 0.0 if processor is None else processor() - busy_from_s
             return Executed(only, self.upto, took_s, worked_s, moved=_NOT_MOVED, pinned=_NOT_PINNED)
@@ -162,7 +179,7 @@ class Execution:
                 results += feeds.take(step, engine)
             else:
                 for entries in (step,) if validation is None else validation.resolve(step, engine):
-                    executed = engine.execute(entries, self.cancelled)
+                    executed = execute(entries, self.cancelled)
                     results += executed
                     has_operations = True
                     if self.journal is not None:
@@ -229,6 +246,8 @@ class Executed:
         What is to be answered to whom.
     moved : Moved
     pinned : PinsDone
+    deferred : sequence of DeferredScan
+        The engine's scans, if the cycle may have added reads to them.
     """
 
     results: tuple[Results, ...]
@@ -243,3 +262,4 @@ class Executed:
     pinned: PinsDone = field(default_factory=PinsDone)
     journal: JournalStatus | None = None
     validation: Validation | None = None
+    deferred: Sequence[DeferredScan] = ()

@@ -54,11 +54,11 @@ class Direct:
 
     def execute(
         self,
-        operations: list[Plain],
+        operations: Sequence[Plain],
         tables: Mapping[int, Table],
         report: Callable[[ProcessId, Rows | Written], None],
         captured: Container[int] = (),
-    ) -> tuple[list[Plain], int, int]:
+    ) -> tuple[Sequence[Plain], int, int]:
         """Execute a prefix of a batch; return the rest, the prefix's length and the stored rows changed."""
         work = []
         for each in operations if len(operations) <= OPERATIONS_MAX else ():

@@ -1,0 +1,53 @@
+"""A snapshot of a dictionary, which another thread may read while the dictionary grows.
+
+A dictionary only appends to its heap and offsets, so a view shares them. Its hash table is updated in
+place, so the dictionary copies it before adding a string while a view shares it.
+"""
+
+from __future__ import annotations
+
+import weakref
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.columns.dictionary import I64, U8, U64, Pool
+
+
+class PoolView(Pool):
+    """The strings that `source` holds now. Create and close it only while `source` is not in use."""
+
+    __slots__ = ("__weakref__", "_source")
+
+    def __init__(self, source: Pool) -> None:
+        for name in Pool.__slots__:
+            setattr(self, name, getattr(source, name))
+        self._translations, self._views = {}, ()
+        self._source: Pool | None = source
+        source._views = (*(each for each in source._views if each() is not None), weakref.ref(self))
+
+    def expect(self, n_more: int) -> None:
+        """Do nothing: the strings of replayed writes are already present."""
+
+    def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
+        if self._source is not None:
+            codes = self._find(heap, starts, lengths, hashes)
+            if codes.min(initial=0) >= 0:
+                return codes.astype(np.int32)
+            # Rare: the table replaced its dictionary before a write that is replayed here.
+            self._source = None
+            self._heap, self._offsets = self._heap[: self._end].copy(), self._offsets.copy()
+            self._table = self._table.copy()
+        return super()._intern(heap, starts, lengths, hashes)
+
+    def close(self) -> None:
+        """Leave the source the order and hash table that were built here, so that they are built once."""
+        source, self._source = self._source, None
+        if source is None:
+            return
+        source._views = tuple(each for each in source._views if each() is not self)
+        if len(self._sorted.order) > len(source._sorted.order):
+            source._sorted, source._ranks = self._sorted, self._ranks
+        if source._n_placed < self._n_placed == len(source):
+            source._table, source._n_placed = self._table, self._n_placed

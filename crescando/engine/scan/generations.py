@@ -1,0 +1,339 @@
+"""Defer long reads to a snapshot, so that writes and key reads need not wait for them.
+
+A *generation* is a snapshot of one table, the long reads that arrived since it was taken, and the writes
+between those reads. One resumable cycle executes it. That cycle replays the writes on row images and
+discards them, so reads at different log positions share a scan and each sees exactly the writes before it.
+
+Invariants:
+
+- An open generation has logged every write executed on its table since the snapshot. Any other change of
+  the visible rows, the schema or the key ranges closes it.
+- A started generation shares nothing mutable with the live table, so another thread may run it.
+- A snapshot serves one cycle at a time, since a cycle may extend its dictionary views.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
+from dataclasses import dataclass
+from typing import Protocol
+
+import numpy as np
+
+from crescando.engine.base import Results
+from crescando.engine.expressions import string_cost
+from crescando.engine.plan import Plan
+from crescando.engine.scan.match.sampling import Sample
+from crescando.engine.scan.results import Answers
+from crescando.engine.statement.operations import Operations, last_position
+from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
+from crescando.engine.storage.snapshot import TableSnapshot
+from crescando.engine.storage.table import Table
+from crescando.engine.validate import terms_of
+from crescando.types import ProcessId
+
+LONG_ROWS = 1 << 19
+"""On smaller tables the cycle budget bounds the delay, and replaying writes twice would not repay itself."""
+
+STRING_BYTES_PER_ROW = 4
+"""A function of strings is slow if their dictionary has this many bytes for each of `LONG_ROWS`."""
+
+READS_MAX = 4_096
+"""A generation closes at this many reads, which bounds the memory of their plans."""
+
+WRITTEN_ROWS_MAX = 16_384
+"""A generation closes when its writes amount to this many rows: replaying more costs more than it shares."""
+
+Names = Collection[tuple[ProcessId, int]]
+Logged = Operation | Operations
+
+
+@dataclass(slots=True, eq=False)
+class Frozen:
+    """A snapshot and its statistics. The next generation reuses both while the table is unchanged."""
+
+    snapshot: TableSnapshot
+    sample: Sample | None = None
+    is_current: bool = True
+    is_used: bool = False
+
+
+class Runner(Protocol):
+    """Executes a generation, and yields wherever it can be suspended."""
+
+    def __call__(self, generation: Generation, sample: Sample, answers: Answers) -> Iterator[bool]:
+        """Yield True if the results so far must be delivered before the next step."""
+        ...
+
+
+class Generation:
+    """Deferred reads that share a scan; see `engine.base.DeferredScan`.
+
+    Attributes
+    ----------
+    entries : list
+        The reads and the logged writes, in log order.
+    cancelled : frozenset
+        The reads that were cancelled after the scan began.
+    """
+
+    def __init__(self, owner: Generations, lane: tuple[int, bool], frozen: Frozen) -> None:
+        self.lane, self.frozen = lane, frozen
+        self.entries: list[Logged] = []
+        self.n_written = 0
+        self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
+        self._n_wanted = 0
+        self._is_answered = False
+        self._should_pause: Callable[[], bool]
+        self._run: Runner
+        self._owner = owner
+        self._steps: Iterator[bool] | None = None
+        self._answers = Answers(())
+
+    @property
+    def n_reads(self) -> int:
+        """The number of reads, or 0 once all are answered or cancelled."""
+        return 0 if self._is_answered else self._n_wanted
+
+    def add_read(self, entry: Logged, run: Runner) -> None:
+        """Add reads behind everything logged."""
+        self.entries.append(entry)
+        self._n_wanted += len(entry) if isinstance(entry, Operations) else 1
+        self._run = run
+
+    def start(self) -> None:
+        """Close the generation; see `engine.base.DeferredScan.start`."""
+        self._owner.close(self)
+        while self.entries[-1].shape.kind is not Kind.READ:
+            self.entries.pop()
+        frozen = self.frozen
+        frozen.snapshot.freeze_dictionaries()
+        if frozen.sample is None or not frozen.sample.is_good():
+            frozen.sample = Sample(frozen.snapshot.table)
+        self._answers = Answers(each.sender for each in self.entries)
+        self._steps = self._run(self, frozen.sample, self._answers)
+
+    def pauses(self) -> bool:
+        """Whether the current `resume` should return."""
+        return not self._n_wanted or self._should_pause()
+
+    def resume(self, should_pause: Callable[[], bool]) -> list[Results]:
+        """Continue the scan; see `engine.base.DeferredScan.resume`."""
+        assert self._steps is not None
+        self._should_pause = should_pause
+        with np.errstate(all="ignore"):
+            for must_deliver in self._steps:
+                if must_deliver or self.pauses():
+                    break
+            else:
+                self._is_answered = True
+        return self._answers.take(last_position(self.entries[-1]))
+
+    def cancel(self, names: Names) -> None:
+        """Cancel those of some reads that belong to this generation."""
+        own = (name for each in self.entries for name in _reads_of(each))
+        found = [name for name in own if name in names and name not in self.cancelled]
+        if found and self._steps is None:
+            self.entries = [left for each in self.entries if (left := _without(each, names)) is not None]
+        elif found:
+            self.cancelled = self.cancelled.union(found)
+        self._n_wanted -= len(found)
+
+    def release(self) -> None:
+        """Free the snapshot; see `engine.base.DeferredScan.release`."""
+        self._steps = None
+        self._owner.remove(self)
+
+
+class Generations:
+    """The deferred reads of one engine.
+
+    Attributes
+    ----------
+    pending : list of Generation
+        Oldest first.
+    """
+
+    def __init__(self, tables: Mapping[int, Table], long_rows: int) -> None:
+        self._tables, self._long_rows = tables, long_rows
+        self.pending: list[Generation] = []
+        self._open: dict[tuple[int, bool], Generation] = {}
+        self._current: dict[int, list[Frozen]] = {}
+
+    @property
+    def follows_writes(self) -> bool:
+        """Whether a write must be logged, or would outdate a snapshot."""
+        return bool(self._open or self._current)
+
+    @property
+    def snapshots(self) -> list[TableSnapshot]:
+        """The snapshots that are being scanned or will be."""
+        return [each.frozen.snapshot for each in list(self.pending)]
+
+    def lanes(
+        self, entries: Sequence[Logged], plan_of: Callable[[Shape, Table], Plan | Exception]
+    ) -> dict[int, tuple[int, bool]]:
+        """Return, by the id of each shape of long reads, its table and whether it is slow on strings.
+
+        The slow ones get generations of their own, since all reads of a generation end together.
+        """
+        shapes = {id(each.shape): each.shape for each in entries}
+        lanes, is_large = {}, dict[int, bool]()
+        for key, shape in shapes.items():
+            table = self._tables.get(shape.table)
+            if shape.kind is not Kind.READ or table is None or not table.arcs:
+                continue
+            if _reserves_keys(table):
+                continue
+            if shape.table not in is_large:
+                is_large[shape.table] = table.n_stored >= self._long_rows
+            plan = plan_of(shape, table)
+            if isinstance(plan, Exception) or plan.fixes_key:
+                continue
+            is_slow = not plan.is_simple and self._is_slow_on_strings(plan, table)
+            if is_slow or is_large[shape.table]:
+                lanes[key] = shape.table, is_slow
+        return lanes
+
+    def _is_slow_on_strings(self, plan: Plan, table: Table) -> bool:
+        pools = [table.pools[each] for each in plan.used if each in table.pools]
+        if not pools:
+            return False
+        terms = [each for each in terms_of(plan.shape) if each is not plan.shape.where] + [*plan.residual]
+        if string_cost.calls(terms, string_cost.GROWING):
+            return True
+        is_heavy = max(pool.text_bytes for pool in pools) >= STRING_BYTES_PER_ROW * LONG_ROWS
+        return is_heavy and any(isinstance(each, Apply) for each in terms)
+
+    def prepare(self, entries: Sequence[Logged], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
+        """Take the snapshots that must precede a batch's writes, and return their tables.
+
+        If no write follows a long read, its snapshot is taken afterwards, which saves the replay.
+        """
+        written, early = set[int](), dict[tuple[int, bool], None]()
+        for each in reversed(entries):
+            if each.shape.kind is not Kind.READ:
+                written.add(each.shape.table)
+            elif each.shape.table in written and id(each.shape) in lanes:
+                early[lanes[id(each.shape)]] = None
+        for lane in early:
+            self._opened(lane)
+        for table in written:
+            self._outdate(table)
+        return {table for table, _ in early}
+
+    def log(
+        self,
+        entries: Sequence[Logged],
+        lanes: Mapping[int, tuple[int, bool]],
+        early: Collection[int],
+        refused: Collection[int],
+        n_changed: int,
+        run: Runner,
+    ) -> None:
+        """Add a batch's long reads and writes, after the writes were executed on the live tables.
+
+        Parameters
+        ----------
+        entries, lanes
+            As for `prepare`, which returned `early`.
+        refused : collection of int
+            The positions of the transactions of which nothing was executed.
+        n_changed : int
+            The number of stored rows that the writes may have changed.
+        run : Runner
+            Kept only by generations, so that an idle engine is in no reference cycle.
+        """
+        written = {each.shape.table for each in entries if each.shape.kind is not Kind.READ}
+        for lane, generation in list(self._open.items()):
+            if lane[0] in written:
+                generation.n_written += n_changed
+                is_full = generation.n_written > WRITTEN_ROWS_MAX and lane[0] not in early
+                if is_full or _reserves_keys(self._tables[lane[0]]):
+                    self.close(generation)
+        for each in entries:
+            shape = each.shape
+            if id(shape) in lanes:
+                generation = self._opened(lanes[id(shape)])
+                generation.add_read(each, run)
+            elif shape.kind is Kind.READ or (
+                isinstance(each, Operation) and each.step >= 0 and each.position in refused
+            ):
+                continue
+            else:
+                for lane in ((shape.table, False), (shape.table, True)):
+                    if lane in self._open:
+                        self._open[lane].entries.append(each)
+                        self._open[lane].n_written += _n_rows(each)
+        for generation in list(self._open.values()):
+            if generation.n_reads >= READS_MAX or generation.n_written > WRITTEN_ROWS_MAX:
+                self.close(generation)
+
+    def _opened(self, lane: tuple[int, bool]) -> Generation:
+        if lane not in self._open:
+            current = self._current.setdefault(lane[0], [])
+            frozen = next((each for each in current if not each.is_used), None)
+            if frozen is None:
+                table = self._tables[lane[0]]
+                table.compact()
+                current.append(frozen := Frozen(TableSnapshot(table)))
+            frozen.is_used = True
+            self._open[lane] = Generation(self, lane, frozen)
+            self.pending.append(self._open[lane])
+        return self._open[lane]
+
+    def close(self, generation: Generation) -> None:
+        """Let no further reads join a generation."""
+        if self._open.get(generation.lane) is generation:
+            del self._open[generation.lane]
+
+    def close_all(self) -> None:
+        """Close every generation, before a change that cannot be logged."""
+        self._open.clear()
+        self.release_unused()
+
+    def release_unused(self) -> None:
+        """Release the snapshots that are kept for reuse, since compaction would have to copy their arrays."""
+        for table in list(self._current):
+            self._outdate(table)
+
+    def _outdate(self, table: int) -> None:
+        for frozen in self._current.pop(table, ()):
+            frozen.is_current = False
+            if not frozen.is_used:
+                frozen.snapshot.close()
+
+    def remove(self, generation: Generation) -> None:
+        """Forget a generation that is answered or cancelled."""
+        self.pending.remove(generation)
+        self.close(generation)
+        generation.frozen.is_used = False
+        if not generation.frozen.is_current:
+            generation.frozen.snapshot.close()
+
+
+def _reserves_keys(table: Table) -> bool:
+    """Whether inserts depend on a sealed load, whose rows a snapshot lacks."""
+    return any(each.is_sealed for each in table.hidden.values())
+
+
+def _reads_of(entry: Logged) -> list[tuple[ProcessId, int]]:
+    if entry.shape.kind is not Kind.READ:
+        return []
+    numbers = entry.number.tolist() if isinstance(entry, Operations) else [entry.number]
+    return [(entry.sender, number) for number in numbers]
+
+
+def _without(entry: Logged, names: Names) -> Logged | None:
+    kept = [name not in names for name in _reads_of(entry)]
+    if all(kept):
+        return entry
+    return entry.keep(np.array(kept)) if isinstance(entry, Operations) and any(kept) else None
+
+
+def _n_rows(write: Logged) -> int:
+    """Return the number of rows that an insert brings, or the number of other writes."""
+    if isinstance(write, Operations):
+        return len(write)
+    given = write.parameters
+    return len(given[0]) if not isinstance(given, Row) and given and isinstance(given[0], Column) else 1

@@ -1,0 +1,97 @@
+"""Bound the memory that the reads of a deferred cycle collect.
+
+Selectivity is not known in advance. Blocks therefore start small and double, and a cycle whose reads hold
+too much is abandoned and repeated for each half of them. A single read has its own limits.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+
+import numpy as np
+
+from crescando.engine.expressions.constants import Constants
+from crescando.engine.scan.match.group import Group
+from crescando.engine.scan.read.collector import Reader, Readers
+from crescando.engine.statement.shape import Shape
+from crescando.engine.storage.segment import Block
+from crescando.engine.storage.table import Table
+
+BYTES_MIN = 32 << 20
+"""The allowance of a cycle over a smaller table."""
+
+ENTRY_BYTES, VALUE_BYTES = 32, 8
+"""The estimated size of a collected row or group, and of each of its values."""
+
+BLOCK_PAIRS = 1 << 25
+"""The most rows that the reads can collect from one block, should all match at once."""
+
+BLOCK_ROWS_MIN = 1 << 12
+
+
+class Overflow(Exception):  # noqa: N818  # A signal to halve a batch, not a fault.
+    """The reads of a cycle hold too much memory together; nothing has been answered."""
+
+
+class MemoryGuard:
+    """The allowance of one cycle: the size of its table."""
+
+    def __init__(self, table: Table, groups: Sequence[Group]) -> None:
+        reads = [group for group in groups if group.plan.is_read]
+        n_reads = sum(len(group.members) for group in reads)
+        self._n_growing = sum(len(group.members) for group in reads if _grows(group.plan.shape))
+        # A limit can be as large as the table, so limited reads are checked too.
+        has_limits = any(group.plan.shape.limit is not None for group in reads)
+        self._is_active = n_reads > 1 and (self._n_growing > 0 or has_limits)
+        self._bytes_max = max(table.segment_bytes, BYTES_MIN) if self._is_active else 0
+
+    def block_rows(self, wanted: int) -> int:
+        """Return the block size, given the one that suits the matchers."""
+        return min(wanted, max(BLOCK_PAIRS // max(self._n_growing, 1), BLOCK_ROWS_MIN))
+
+    def ramped(self, blocks: Sequence[Block]) -> Iterator[Block]:
+        """Split the first blocks, so that none is much larger than all before it."""
+        if not self._is_active:
+            yield from blocks
+            return
+        n_rows = max(self._bytes_max // (ENTRY_BYTES * max(self._n_growing, 1)), BLOCK_ROWS_MIN)
+        for block in blocks:
+            start = block.start
+            while start < block.stop:
+                stop = min(start + n_rows, block.stop)
+                yield Block(block.segment, start, stop, block.types, block.pools)
+                start, n_rows = stop, n_rows + stop - start
+
+    def check(self, readers: Readers, n_parts: int) -> None:
+        """Raise `Overflow` if one part of the scan exceeds its share."""
+        if self._is_active and n_parts * sum(map(_held_bytes, readers.all())) > self._bytes_max:
+            raise Overflow
+
+
+def _grows(shape: Shape) -> bool:
+    """Whether a read may collect something for every row."""
+    if shape.is_grouped:
+        return bool(shape.group_by) or any(each.function == "count_distinct" for each in shape.aggregates)
+    return shape.limit is None
+
+
+def _held_bytes(reader: Reader) -> int:
+    grouping, n_entries = reader._grouping, reader._rows._n_pending
+    if grouping is not None:
+        n_entries = grouping._n_groups + sum(each.n_entries for each in grouping._accumulators)
+    return n_entries * (ENTRY_BYTES + VALUE_BYTES * len(reader._terms))
+
+
+def halve(groups: Sequence[Group]) -> list[list[Group]]:
+    """Divide the reads of a batch in two, each half with the writes that precede its last read."""
+    places = np.sort(np.concatenate([group.order for group in groups if group.plan.is_read]))
+    halves = []
+    for some in np.array_split(places, 2):
+        half = []
+        for group in groups:
+            kept = (group.order >= (some[0] if group.plan.is_read else 0)) & (group.order <= some[-1])
+            if kept.any():
+                members = group.members.keep(kept)
+                half.append(Group(group.plan, members, Constants(members.given)))
+        halves.append(half)
+    return halves
