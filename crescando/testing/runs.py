@@ -77,8 +77,8 @@ def draw_changing_faults(seed: int) -> list[Fault]:
 
 
 def small_engine() -> ScanEngine:
-    """Make an engine whose blocks are small, so that its table has several."""
-    return ScanEngine(block_rows=8)
+    """Make an engine whose blocks are small, and which defers the scans of all but tiny tables."""
+    return ScanEngine(block_rows=8, long_rows=16)
 
 
 WORLDS: dict[str, Known] = {

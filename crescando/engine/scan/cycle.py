@@ -9,7 +9,7 @@ answered at once from the rows that no write touches.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from functools import partial
 
 import numpy as np
@@ -106,7 +106,7 @@ class Cycle:
         """Match all rows, in one part or several."""
         divided = self._divide(block_rows or self._block_rows(), workers)
         parts = self._make_parts(len(divided))
-        workers.run([partial(part.scan, own, cancelled) for part, own in zip(parts, divided, strict=True)])
+        _feed(list(zip(parts, divided, strict=True)), workers, cancelled)
         self._join(parts)
 
     def scan_in_steps(
@@ -124,7 +124,7 @@ class Cycle:
         queues = [deque(guard.ramped(blocks)) for blocks in self._divide(block_rows, workers)]
         parts = self._make_parts(len(queues))
 
-        def feed(part: Part, queue: deque[Block]) -> Iterator[Block]:
+        def until_pause(part: Part, queue: deque[Block]) -> Iterator[Block]:
             while queue:
                 yield queue.popleft()
                 guard.check(part.readers, len(parts))
@@ -133,7 +133,7 @@ class Cycle:
 
         while left := [(part, queue) for part, queue in zip(parts, queues, strict=True) if queue]:
             yield
-            workers.run([partial(part.scan, feed(part, queue), cancelled) for part, queue in left])
+            _feed([(part, until_pause(part, queue)) for part, queue in left], workers, cancelled)
         self._join(parts)
 
     def _block_rows(self) -> int:
@@ -268,3 +268,13 @@ class Cycle:
         for key_id, key in zip(self._table.key_ids, self._slots.keys, strict=True):
             images.store(key_id, born, key.take(void))
         return images
+
+
+def _feed(
+    work: Sequence[tuple[Part, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
+) -> None:
+    """Scan some blocks with each part; a single part needs no workers."""
+    if len(work) == 1:
+        work[0][0].scan(work[0][1], cancelled)
+    else:
+        workers.run([partial(part.scan, blocks, cancelled) for part, blocks in work])

@@ -44,6 +44,7 @@ from crescando.engine.statement.operations import (
     Entry,
     Interleaved,
     Members,
+    Operations,
     Plain,
     by_shape,
     last_position,
@@ -218,6 +219,9 @@ class ScanEngine:
         self, operations: Sequence[Entry], cancelled: Cancelled | None = None
     ) -> list[Results]:
         """Execute all operations but long reads; see `Deferring`."""
+        plain = [each for each in operations if isinstance(each, (Operation, Operations))]
+        if not self._generations.lanes(plain, self._plan):
+            return self.execute(operations, cancelled)
         return self._execute(operations, cancelled, defers=True)
 
     def defers_all(self, operations: Sequence[Entry]) -> bool:
@@ -241,8 +245,7 @@ class ScanEngine:
             self._tidy_up(self._untidy.pop())
         results: list[Results] = []
         for plain, told in self._stretches(operations):
-            generations = self._generations
-            if not (defers or generations.follows_writes):
+            if not (defers or self._generations.follows_writes):
                 results += self._execute_plain(plain, told, cancelled).results(self._executed)
                 continue
             entries = [x for each in plain for x in (each.split() if type(each) is Interleaved else (each,))]
@@ -255,8 +258,6 @@ class ScanEngine:
         """Execute what shares a pass on the live tables, and keep the generations informed."""
         generations = self._generations
         lanes = generations.lanes(entries, self._plan) if defers else {}
-        if not (lanes or generations.follows_writes):
-            return self._execute_plain(entries, told, cancelled).results(self._executed)
         early = generations.prepare(entries, lanes)
         rest = [each for each in entries if id(each.shape) not in lanes]
         if not (rest or told):

@@ -29,20 +29,22 @@ from crescando.engine.statement.operations import Operations, last_position
 from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import Table
-from crescando.engine.validate import terms_of
+from crescando.engine.validate import columns_of, terms_of
 from crescando.types import ProcessId
 
 LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, and replaying writes twice would not repay itself."""
 
-STRING_BYTES_PER_ROW = 4
-"""A function of strings is slow if their dictionary has this many bytes for each of `LONG_ROWS`."""
+SLOW_STRING_BYTES = 2 << 20
+"""A function of a string column is slow if the dictionary is this large, or if it can lengthen strings."""
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
 
 WRITTEN_ROWS_MAX = 16_384
 """A generation closes when its writes amount to this many rows: replaying more costs more than it shares."""
+
+_PLANS_MAX = 4_096
 
 Names = Collection[tuple[ProcessId, int]]
 Logged = Operation | Operations
@@ -159,6 +161,8 @@ class Generations:
         self.pending: list[Generation] = []
         self._open: dict[tuple[int, bool], Generation] = {}
         self._current: dict[int, list[Frozen]] = {}
+        self._string_work: dict[int, tuple[Plan, bool, list[int]]] = {}
+        """By id of a plan: itself, whether it can lengthen strings, and the string columns of its functions."""
 
     @property
     def follows_writes(self) -> bool:
@@ -196,14 +200,15 @@ class Generations:
         return lanes
 
     def _is_slow_on_strings(self, plan: Plan, table: Table) -> bool:
-        pools = [table.pools[each] for each in plan.used if each in table.pools]
-        if not pools:
-            return False
-        terms = [each for each in terms_of(plan.shape) if each is not plan.shape.where] + [*plan.residual]
-        if string_cost.calls(terms, string_cost.GROWING):
-            return True
-        is_heavy = max(pool.text_bytes for pool in pools) >= STRING_BYTES_PER_ROW * LONG_ROWS
-        return is_heavy and any(isinstance(each, Apply) for each in terms)
+        if id(plan) not in self._string_work:
+            if len(self._string_work) >= _PLANS_MAX:
+                self._string_work.clear()
+            terms = [*plan.residual, *(each for each in terms_of(plan.shape) if each is not plan.shape.where)]
+            computed = [each for each in terms if isinstance(each, Apply)]
+            columns = [column for each in computed for column in columns_of(each) if column in table.pools]
+            self._string_work[id(plan)] = plan, bool(string_cost.calls(terms, string_cost.GROWING)), columns
+        _, grows, columns = self._string_work[id(plan)]
+        return any(grows or table.pools[each].text_bytes >= SLOW_STRING_BYTES for each in columns)
 
     def prepare(self, entries: Sequence[Logged], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.

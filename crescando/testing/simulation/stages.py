@@ -10,11 +10,11 @@ from __future__ import annotations
 import weakref
 from collections import Counter
 from collections.abc import Callable, Sequence
-from typing import Any
+from typing import Any, cast
 
 import msgspec
 
-from crescando.engine.base import Engine, Image, Piece
+from crescando.engine.base import DeferredScan, Deferring, Engine, Image, Piece
 from crescando.process import ProcessCore
 from crescando.roles.storage.core import Storage
 from crescando.routing.control import MessageId
@@ -213,6 +213,19 @@ class WatchedEngine:
         if not self._is_main and self._copy is not None:
             self._stages.note("catching_up", self._copy[0], self.owner)
         return self.inner.execute(*arguments)
+
+    def execute_or_defer(self, *arguments: Any) -> Any:
+        """See `Deferring`; an engine without that capability defers nothing."""
+        can_defer = hasattr(type(self.inner), "execute_or_defer")
+        return (
+            cast("Deferring", self.inner).execute_or_defer(*arguments)
+            if can_defer
+            else self.execute(*arguments)
+        )
+
+    def deferred(self) -> Sequence[DeferredScan]:
+        """See `Deferring`."""
+        return cast("Deferring", self.inner).deferred() if hasattr(type(self.inner), "deferred") else ()
 
 
 class WatchedImage:

@@ -1,0 +1,125 @@
+"""The storage role runs cycles while deferred scans are unfinished."""
+
+from crescando.engine.base import Results
+from crescando.engine.scan import generations
+from crescando.protocol.messages import Forget, Inquire, Inquired
+from crescando.roles.storage.scheduler.deferred import SCANS_MAX
+from tests.roles.stage import sent
+from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
+
+
+class DeferringDesk(Desk):
+    """Holds the slices back until a test runs them."""
+
+    def __init__(self, n_rows=40):
+        self.slices = []
+        super().__init__()
+        self.engine._generations._long_rows = 0
+        self.deliver(ALICE, 1, insert(*range(n_rows)))
+        self.run()
+
+    def flush(self):
+        output = super().flush()
+        if output.background is not None:
+            self.slices.append(output.background)
+        assert len(self.slices) <= 1
+        return output
+
+    def slice(self):
+        self.core.on_executed(self.slices.pop().run(self.engine), self.now_s)
+        return self.run()
+
+    def finish(self):
+        results = []
+        while self.slices:
+            results += self.slice()
+        return results
+
+
+def totals(results):
+    """Return the sum of `v` that each read saw, in order of completion."""
+    return [
+        (each.to.node, number, int(rows.columns[1].values[start:stop].sum()))
+        for each in results
+        for rows in each.rows
+        for number, start, stop in zip(rows.number.tolist(), rows.offsets, rows.offsets[1:], strict=False)
+    ]
+
+
+def test_a_write_completes_before_an_earlier_long_read_that_does_not_see_it():
+    desk = DeferringDesk()
+    desk.deliver(ALICE, 2, read_all())
+    assert desk.run() == []
+    desk.deliver(BOB, 1, add(5, 1), read_all())
+
+    assert [counts(each) for each in desk.run()] == [[(1, 1)]]
+
+    (answer,) = sent(desk.tell(ALICE, Inquire(1, (2,))), Inquired)
+    assert [each.number for each in answer.queued] == [2]
+    assert (desk.core.is_idle, desk.core.n_queued) == (False, 2)
+    assert desk.core.n_bytes_queued > 0
+    assert sorted(totals(desk.finish())) == [("alice", 2, 7_800), ("bob", 2, 7_805)]
+    assert (desk.core.is_idle, desk.core.n_queued, desk.core.n_bytes_queued) == (True, 0, 0)
+    assert not desk.engine.deferred()
+
+
+def test_a_scan_starts_only_after_the_cycle_with_its_writes_has_ended():
+    desk = DeferringDesk()
+    desk.deliver(ALICE, 2, add(5, 1), read_all())
+    desk.flush()
+    executed = desk.work.pop().run(desk.engine)
+
+    assert desk.flush().background is None
+    desk.core.on_executed(executed, 0.0)
+    assert desk.flush().background is not None
+
+
+def test_cancellation_reaches_running_waiting_and_not_yet_deferred_reads():
+    desk = DeferringDesk()
+    desk.deliver(ALICE, 2, read_all(), read_all())
+    desk.run()
+    desk.deliver(ALICE, 4, read_all(), read_all())
+    desk.run()
+    desk.deliver(ALICE, 6, read_all())
+    assert desk.flush().execute is not None
+
+    assert not sent(desk.tell(ALICE, Forget((2, 4, 6))), Results)
+
+    assert sorted(number for _, number, _ in totals(desk.run() + desk.finish())) == [3, 5]
+    assert desk.core.is_idle
+
+
+def test_a_scan_whose_reads_are_all_cancelled_ends_with_its_slice():
+    desk = DeferringDesk(400)
+    desk.deliver(ALICE, 2, read_all(), read_all())
+    desk.run()
+    desk.slice()
+
+    desk.tell(ALICE, Forget((2, 3)))
+
+    assert desk.slice() == []
+    assert desk.core.is_idle
+
+
+def test_a_short_scan_overtakes_a_long_one():
+    desk = DeferringDesk(400)
+    desk.deliver(ALICE, 2, read_all(), read_all())
+    desk.run()
+    desk.deliver(BOB, 1, WORK._where("read_by_group", (1,)))
+    desk.run()
+
+    assert [node for node, _, _ in totals(desk.finish())] == ["bob", "alice", "alice"]
+
+
+def test_cycles_wait_while_too_many_scans_are_unfinished(monkeypatch):
+    monkeypatch.setattr(generations, "READS_MAX", 1)
+    desk = DeferringDesk()
+    for number in range(SCANS_MAX):
+        desk.deliver(ALICE, 2 + number, read_all())
+        desk.run()
+    desk.deliver(BOB, 1, add(5, 1))
+
+    assert desk.run() == []
+    results = desk.finish()
+    assert [counts(each) for each in results if each.written] == [[(1, 1)]]
+    assert [total for _, _, total in totals(results)] == [7_800] * SCANS_MAX

@@ -1,0 +1,43 @@
+"""Clusters whose engines defer every scan still agree with serial replay, under faults, moves and loads."""
+
+import pytest
+
+from crescando.engine.scan.engine import ScanEngine
+from crescando.engine.scan.generations import Generation, Generations
+from crescando.engine.statement.shape import Kind
+from crescando.testing.simulation.durable import run_durable_seed
+from crescando.testing.simulation.elastic import run_elastic_seed
+from crescando.testing.simulation.loading import run_loading_seed
+from crescando.testing.simulation.run import run_seed
+from tests.scale import scaled
+
+pytestmark = pytest.mark.simulation
+
+
+def deferring():
+    return ScanEngine(block_rows=8, long_rows=0)
+
+
+@pytest.mark.parametrize(
+    "run",
+    scaled([run_seed], [run_seed, run_elastic_seed, run_loading_seed, run_durable_seed]),
+)
+def test_every_seed_is_correct(run, monkeypatch):
+    start, replaying = Generation.start, []
+
+    def counted(self):
+        start(self)
+        replaying.append(any(each.shape.kind is not Kind.READ for each in self.entries))
+
+    monkeypatch.setattr(Generation, "start", counted)
+    for seed in scaled([3], range(40)):
+        verdict = run(seed, engine=deferring)
+        assert verdict.is_correct, f"seed {seed}: {verdict.violations[:5]}"
+    assert any(replaying)
+
+
+def test_the_checker_finds_a_snapshot_that_is_taken_too_late(monkeypatch):
+    prepare = Generations.prepare
+    monkeypatch.setattr(Generations, "prepare", lambda self, entries, lanes: prepare(self, entries, {}))
+
+    assert any(run_seed(seed, engine=deferring).violations for seed in range(3, 8))
