@@ -46,7 +46,7 @@ about a quarter of a millisecond of processor time (measured)."""
 _WHOLE_READS_MAX = 8
 """More reads of all rows than this get small blocks, since reads are cancelled only between blocks."""
 
-_LONG_STRING = 1_024
+LONG_STRING = 1_024
 """Blocks are split by their string work only if a tested column has a string of this many bytes."""
 
 _NONE: I64 = np.zeros(0, np.int64)
@@ -168,7 +168,7 @@ class Cycle:
         plan, pools = group.plan, self._table.pools
         if not (plan.is_read and plan.residual) or plan.fixes_key:
             return False
-        return any(pools[each].longest >= _LONG_STRING for each in plan.tested if each in pools)
+        return any(pools[each].longest >= LONG_STRING for each in plan.tested if each in pools)
 
     def _cancellable(self, block: Block, groups: Sequence[Group]) -> list[Block]:
         """Split a block by its string work, since reads are cancelled only between blocks."""

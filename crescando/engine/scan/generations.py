@@ -23,6 +23,7 @@ import numpy as np
 from crescando.engine.base import Results
 from crescando.engine.expressions import string_cost
 from crescando.engine.plan import Plan
+from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.results import Answers
 from crescando.engine.statement.operations import Operations, last_position
@@ -35,8 +36,8 @@ from crescando.types import ProcessId
 LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, and replaying writes twice would not repay itself."""
 
-SLOW_STRING_BYTES = 2 << 20
-"""A function of a string column is slow if the dictionary is this large, or if it can lengthen strings."""
+SLOW_DICTIONARY_BYTES = 2 << 20
+"""A function of a string column is slow if the dictionary is this large, or its strings are or become long."""
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
@@ -143,7 +144,8 @@ class Generation:
 
     def release(self) -> None:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
-        self._steps = None
+        # Both refer back to this generation, which would keep the snapshot's arrays until a collection.
+        self._steps, self._should_pause = None, bool
         self._owner.remove(self)
 
 
@@ -162,7 +164,7 @@ class Generations:
         self._open: dict[tuple[int, bool], Generation] = {}
         self._current: dict[int, list[Frozen]] = {}
         self._string_work: dict[int, tuple[Plan, bool, list[int]]] = {}
-        """By id of a plan: itself, whether it can lengthen strings, and the string columns of its functions."""
+        """By id of a plan: itself, whether it can lengthen strings, and its functions' string columns."""
 
     @property
     def follows_writes(self) -> bool:
@@ -208,7 +210,8 @@ class Generations:
             columns = [column for each in computed for column in columns_of(each) if column in table.pools]
             self._string_work[id(plan)] = plan, bool(string_cost.calls(terms, string_cost.GROWING)), columns
         _, grows, columns = self._string_work[id(plan)]
-        return any(grows or table.pools[each].text_bytes >= SLOW_STRING_BYTES for each in columns)
+        pools = [table.pools[each] for each in columns]
+        return any(grows or x.text_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in pools)
 
     def prepare(self, entries: Sequence[Logged], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.

@@ -3,7 +3,7 @@
 from crescando.engine.base import Results
 from crescando.engine.scan import generations
 from crescando.protocol.messages import Forget, Inquire, Inquired
-from crescando.roles.storage.scheduler.deferred import SCANS_MAX
+from crescando.roles.storage.scheduler.deferred import GATHERING_CYCLES, SCANS_MAX
 from tests.roles.stage import sent
 from tests.roles.storage.test_core import ALICE, BOB, WORK, Desk, add, counts, insert, read_all
 
@@ -123,3 +123,15 @@ def test_cycles_wait_while_too_many_scans_are_unfinished(monkeypatch):
     results = desk.finish()
     assert [counts(each) for each in results if each.written] == [[(1, 1)]]
     assert [total for _, _, total in totals(results)] == [7_800] * SCANS_MAX
+
+
+def test_a_scan_starts_although_operations_keep_arriving():
+    desk = DeferringDesk()
+    desk.deliver(ALICE, 2, read_all())
+    desk.flush()
+    for number in range(1, GATHERING_CYCLES + 2):
+        assert not desk.slices
+        desk.deliver(BOB, number, add(1, 1))
+        desk.execute()
+        desk.work[0].defers = False  # As for a brief cycle in the event loop.
+    assert desk.slices

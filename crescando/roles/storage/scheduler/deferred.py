@@ -100,7 +100,6 @@ class DeferredScans:
             more = max(scan.n_reads - n_before, 0) * bytes_each
             self._bytes[scan] = scan.n_reads, n_bytes + more
             self.n_bytes += more
-        self._n_gathering += 1
 
     def on_sliced(self, sliced: Sliced) -> None:
         """Take the end of a slice; its scan goes to the back of the line."""
@@ -121,14 +120,15 @@ class DeferredScans:
                 self._served_s.pop(scan, None)
                 self.n_bytes -= self._bytes.pop(scan)[1]
                 scan.release()
-        if has_queued and self._n_gathering < GATHERING_CYCLES and not self.is_saturated:
+        waiting = [scan for scan in self._bytes if scan not in self._served_s]
+        self._n_gathering = self._n_gathering + 1 if waiting else 0
+        if has_queued and self._n_gathering <= GATHERING_CYCLES and not self.is_saturated:
             return
-        for scan in self._bytes:
-            if scan not in self._served_s:
-                served = [took_s for other, took_s in self._served_s.items() if other.lane == scan.lane]
-                if len(served) < STARTED_MAX and min(served, default=SLICE_S) >= SLICE_S:
-                    scan.start()
-                    self._served_s[scan], self._n_gathering = 0.0, 0
+        for scan in waiting:
+            served = [took_s for other, took_s in self._served_s.items() if other.lane == scan.lane]
+            if len(served) < STARTED_MAX and min(served, default=SLICE_S) >= SLICE_S:
+                scan.start()
+                self._served_s[scan], self._n_gathering = 0.0, 0
 
     def next_slice(self) -> Slice | None:
         """Return the next slice, unless one is running."""
