@@ -127,7 +127,7 @@ class Cycle:
         def until_pause(part: Part, queue: deque[Block]) -> Iterator[Block]:
             while queue:
                 yield queue.popleft()
-                guard.check(part.readers, len(parts))
+                guard.check(part.readers.all(), len(parts))
                 if should_pause():
                     return
 

@@ -6,13 +6,13 @@ too much is abandoned and repeated for each half of them. A single read has its 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 
 import numpy as np
 
 from crescando.engine.expressions.constants import Constants
 from crescando.engine.scan.match.group import Group
-from crescando.engine.scan.read.collector import Reader, Readers
+from crescando.engine.scan.read.collector import Reader
 from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
@@ -62,9 +62,9 @@ class MemoryGuard:
                 yield Block(block.segment, start, stop, block.types, block.pools)
                 start, n_rows = stop, n_rows + stop - start
 
-    def check(self, readers: Readers, n_parts: int) -> None:
+    def check(self, readers: Iterable[Reader], n_parts: int) -> None:
         """Raise `Overflow` if one part of the scan exceeds its share."""
-        if self._is_active and n_parts * sum(map(_held_bytes, readers.all())) > self._bytes_max:
+        if self._is_active and n_parts * sum(map(_held_bytes, readers)) > self._bytes_max:
             raise Overflow
 
 
