@@ -117,7 +117,7 @@ class Cycle:
         Raises
         ------
         Overflow
-            If several reads together hold more memory than the table.
+            If several reads together hold too much memory.
         """
         guard = MemoryGuard(self._table, self._groups)
         block_rows = block_rows or guard.block_rows(self._block_rows())

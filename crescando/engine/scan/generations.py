@@ -37,7 +37,7 @@ LONG_ROWS = 1 << 19
 """On smaller tables the cycle budget bounds the delay, and replaying writes twice would not repay itself."""
 
 SLOW_DICTIONARY_BYTES = 2 << 20
-"""A function of a string column is slow if the dictionary is this large, or its strings are or become long."""
+"""A function of a string column is slow if the dictionary is this large, or the strings can be long."""
 
 READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""

@@ -34,7 +34,7 @@ class Overflow(Exception):  # noqa: N818  # A signal to halve a batch, not a fau
 
 
 class MemoryGuard:
-    """The allowance of one cycle: the size of its table."""
+    """The allowance of one cycle: half the size of its table, since laying out the results needs as much."""
 
     def __init__(self, table: Table, groups: Sequence[Group]) -> None:
         reads = [group for group in groups if group.plan.is_read]
@@ -43,7 +43,7 @@ class MemoryGuard:
         # A limit can be as large as the table, so limited reads are checked too.
         has_limits = any(group.plan.shape.limit is not None for group in reads)
         self._is_active = n_reads > 1 and (self._n_growing > 0 or has_limits)
-        self._bytes_max = max(table.segment_bytes, BYTES_MIN) if self._is_active else 0
+        self._bytes_max = max(table.segment_bytes // 2, BYTES_MIN) if self._is_active else 0
 
     def block_rows(self, wanted: int) -> int:
         """Return the block size, given the one that suits the matchers."""
