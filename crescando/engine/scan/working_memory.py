@@ -76,10 +76,8 @@ def _grows(shape: Shape) -> bool:
 
 
 def _held_bytes(reader: Reader) -> int:
-    grouping, n_entries = reader._grouping, reader._rows._n_pending
-    if grouping is not None:
-        n_entries = grouping._n_groups + sum(each.n_entries for each in grouping._accumulators)
-    return n_entries * (ENTRY_BYTES + VALUE_BYTES * len(reader._terms))
+    n_entries, n_values = reader.held
+    return n_entries * (ENTRY_BYTES + VALUE_BYTES * n_values)
 
 
 def halve(groups: Sequence[Group]) -> list[list[Group]]:
