@@ -44,10 +44,10 @@ SCAN_THREADS_MAX = 4
 
 
 def _half_of_the_cores() -> int:
-    """Give how many threads scan by default: the loop and the users' threads need cores too."""
+    """Return the default number of scan threads: half the cores, but both of two, since clients wait."""
     affinity = getattr(os, "sched_getaffinity", None)
     n_cores = len(affinity(0)) if affinity is not None else os.cpu_count() or 1
-    return max(1, min(n_cores // 2, SCAN_THREADS_MAX))
+    return min(max(n_cores // 2, 2), n_cores, SCAN_THREADS_MAX)
 
 
 def _checked_labels(labels: object) -> dict[str, dict[str, str]]:
@@ -108,7 +108,7 @@ class ClusterSpec:
     scan_threads : int
         Number of threads over which a scan cycle is divided. In an embedded cluster all storage
         processes share these threads and run one cycle at a time. The default is half of the available
-        cores, at least one and at most four.
+        cores, at most four, and two if there are two or three.
     engine : str or callable
         Storage engine: ``scan``, the shared-scan engine; ``kv``, a simple and slow reference engine; or a
         plug-in.

@@ -21,10 +21,18 @@ _WIDENED = [(wide, f"int{bits}[::1]") for wide in (16, 32, 64) for bits in (8, 1
 def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
     """Count and sum by cell."""
     counts, sums = np.zeros(n_cells, np.int64), np.zeros(n_cells, np.int64)
+    if numbers.itemsize > 2 or cells.size < 16 * n_cells:
+        for i in range(cells.size):
+            counts[cells[i]] += 1
+            sums[cells[i]] += numbers[i]
+        return counts, sums
+    # One word holds both, and four copies keep consecutive rows of one cell from waiting for each other.
+    words = np.zeros(4 * n_cells, np.int64)
     for i in range(cells.size):
-        cell = cells[i]
-        counts[cell] += 1
-        sums[cell] += numbers[i]
+        words[np.uint64(4 * np.int64(cells[i]) + (i & 3))] += (np.int64(numbers[i]) << 22) + 1
+    for i in range(words.size):
+        counts[i >> 2] += words[i] & (1 << 22) - 1
+        sums[i >> 2] += words[i] >> 22
     return counts, sums
 
 

@@ -188,7 +188,10 @@ class BatchMatcher:
         if masks := [each for each in (self._in_sets, self.is_condensed) if each is not None]:
             n_bitmaps = min(int(np.count_nonzero(np.logical_or.reduce(masks))), OPERATIONS_MAX)
             sizes.append(min(BITMAP_BITS // n_bitmaps, POINT_BLOCK_ROWS))
-        if not all(group.plan.comparisons[0].is_point for group in self._tabled):
+        ranges = [group for group in self._tabled if not group.plan.comparisons[0].is_point]
+        if ranges and (
+            self.is_condensed is None or not all(self.is_condensed[x.order].all() for x in ranges)
+        ):
             sizes.append(WIDE_BLOCK_ROWS)
         return min(sizes, default=POINT_BLOCK_ROWS)
 

@@ -229,7 +229,12 @@ def _narrow(source: Source, column_id: int, bound: int) -> tuple[NDArray[Any], i
     numbers = lane.numbers[rows]
     if numbers.ndim == 2:
         numbers = kernels.selected(reducing.unpack_triples)(numbers.reshape(-1))
-    return numbers, lane.base, None if bits is None else bits[rows], 1 << 8 * lane.width - 1
+    return (
+        numbers,
+        lane.base,
+        None if bits is None else bits[rows],
+        max(int(numbers.max()), -int(numbers.min())),
+    )
 
 
 def _failing(value: Value) -> Mask | None:

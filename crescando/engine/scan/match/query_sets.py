@@ -135,7 +135,7 @@ class QuerySets:
         n_bytes = n_bytes * min(256 / len(self.operations), 1) + 8 * len(self._registry.shared)
         if n_bytes == 0:
             return 1 << 20
-        limit = 1 << 16 if any(type(x) in _EVALUATED for x in self._registry.operands) else 1 << 18
+        limit = 1 << 16 if any(type(x) in _EVALUATED for x in self._registry.operands) else 1 << 19
         return int(max(min(_OPERAND_BYTES_MAX / n_bytes, limit), 4_096))
 
     def match(

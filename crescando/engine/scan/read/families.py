@@ -6,8 +6,10 @@ Shapes with the same `Plan.output` form a *family*, whose results one `Reader` c
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import cached_property
 
 import numpy as np
+from numpy.typing import NDArray
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.constants import Constants
@@ -20,6 +22,7 @@ from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.scan.read import collector
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.statement.operations import join
+from crescando.engine.statement.shape import Shape
 from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
@@ -51,6 +54,11 @@ class Families:
 
     def __len__(self) -> int:
         return len(self._united)
+
+    @cached_property
+    def weights(self) -> NDArray[np.float64]:
+        """By family, the relative cost of handing it bitmaps."""
+        return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._united])
 
     def reader(self, family: int) -> Reader:
         """Give a reader that has read nothing yet."""
@@ -122,7 +130,8 @@ class Readers:
         """Add the matches of any grouped or limited reads; see `Reader.add_bitmaps`."""
         families = self._families.family_of[found.operations]
         # Few matches are not worth a call for each family.
-        is_worth = np.bincount(families, found.counts) >= collector.PAIRS_MIN * 4
+        n_matches = np.bincount(families, found.counts, len(self._families))
+        is_worth = n_matches >= collector.PAIRS_MIN * self._families.weights
         for family in is_worth.nonzero()[0].tolist():
             some = found.pick((families == family).nonzero()[0])
             some.operations = self._families.number_of[some.operations]
@@ -160,3 +169,7 @@ def _unite(groups: list[Group]) -> Group:
         return groups[0]
     whole = join([group.members for group in groups])
     return Group(groups[0].plan, whole.pick(whole.order.argsort()), Constants([]))
+
+
+def _only_counts(shape: Shape) -> bool:
+    return shape.is_grouped and not shape.group_by and all(each.term is None for each in shape.aggregates)
