@@ -6,11 +6,14 @@ import gc
 import time
 from itertools import islice
 from pathlib import Path
+from typing import Any
+
+import numpy as np
+import pyarrow as pa
 
 import crescando
 from benchmarks.kernels import wait_for_kernels
-from benchmarks.report import progress
-from benchmarks.shared.workloads import JOINS, SINGLE, Dataset, dataset
+from benchmarks.shared.workloads import JOINS, SINGLE, Call, dataset
 
 
 def resident(field: str) -> int:
@@ -22,29 +25,23 @@ def resident(field: str) -> int:
 def settle() -> int:
     """Return freed memory to the system, reset the peak, and return the resident size."""
     gc.collect()
+    pa.default_memory_pool().release_unused()
     ctypes.CDLL(None).malloc_trim(0)
     Path("/proc/self/clear_refs").write_text("5", encoding="ascii")
     return resident("VmRSS")
 
 
-def measure(data: Dataset, times: int, clients: int) -> tuple[int, dict[str, tuple[float, int]]]:
-    """Return the store's bytes and, by kind, the best time of a batch and its peak working memory."""
-    before, found = settle(), {}
-    with crescando.open() as store:
-        data.load(store, times)
-        store.sql(*next(data.calls("count")))
-        size = settle() - before
-        for kind in (*SINGLE, *JOINS, "mixed-updates"):
-            progress(f"{times * len(data.large):,} rows: {kind}")
-            calls = list(islice(data.calls(kind), min(clients, 64) if kind in JOINS else clients))
-            trials = []
-            for _ in range(3):
-                idle, began = settle(), time.perf_counter()
-                for handle in [store.sql_nowait(*call) for call in calls]:
-                    handle.result(600)
-                trials.append((time.perf_counter() - began, resident("VmHWM") - idle))
-            found[kind] = min(seconds for seconds, _ in trials), max(peak for _, peak in trials)
-    return size, found
+def run_batch(store: Any, calls: list[Call]) -> tuple[float, int]:
+    """Return the time of some statements that are submitted together, and their peak working memory."""
+    idle, began = settle(), time.perf_counter()
+    for handle in [store.sql_nowait(*call) for call in calls]:
+        handle.result(600)
+    return time.perf_counter() - began, resident("VmHWM") - idle
+
+
+def size(store: Any) -> int:
+    """Return the bytes that a store reports for its tables."""
+    return sum(each.get("bytes", 0) for each in store.cluster.statistics().values())
 
 
 def main() -> None:
@@ -55,17 +52,20 @@ def main() -> None:
     args = parser.parse_args()
     wait_for_kernels()
     data = dataset("flights", args.copies)
-    (small, first), (large, second) = (measure(data, times, args.clients) for times in (1, 10))
-    print(f"Store: {small / 1e6:,.0f} MB and {large / 1e6:,.0f} MB ({large / small:.1f} times)\n")
-    print(
-        "| Kind | Seconds | Ten times the rows | Ratio | Working MB | Ten times the rows |\n"
-        + "|---" * 6
-        + "|"
-    )
-    for kind, (seconds, peak) in first.items():
-        more, higher = second[kind]
-        times = f"{seconds:.2f} | {more:.2f} | {more / seconds:.1f}"
-        print(f"| {kind} | {times} | {peak / 1e6:.0f} | {higher / 1e6:.0f} |")
+    with crescando.open() as small, crescando.open() as large:
+        for store, times in ((small, 1), (large, 10)):
+            data.load(store, times)
+            store.sql(f"SELECT id FROM {data.name} WHERE id = -1")  # Builds the key locators.
+        print(f"Tables: {size(small) / 1e6:,.0f} MB and {size(large) / 1e6:,.0f} MB\n")
+        print("| Kind | Seconds | Ten times the rows | Ratio | Working MB | Ten times the rows |")
+        print("|---" * 6 + "|")
+        for kind in (*SINGLE, *JOINS, "mixed-updates"):
+            calls = list(islice(data.calls(kind), min(args.clients, 64) if kind in JOINS else args.clients))
+            # The stores alternate, since the speed of a shared machine drifts.
+            trials = np.array([[run_batch(store, calls) for store in (small, large)] for _ in range(3)])
+            (first, second), (peak, higher) = np.median(trials[:, :, 0], axis=0), trials[:, :, 1].max(axis=0)
+            seconds = f"{first:.2f} | {second:.2f} | {second / first:.1f}"
+            print(f"| {kind} | {seconds} | {peak / 1e6:.0f} | {higher / 1e6:.0f} |")
 
 
 if __name__ == "__main__":
