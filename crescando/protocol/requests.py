@@ -154,7 +154,7 @@ class Explanation(msgspec.Struct, frozen=True, array_like=True):
     backlog_s : float
         The estimated time to execute them.
     scan_s, each_s : float
-        The learned cost of this statement per cycle and per operation.
+        The learned cost of this statement per cycle and per operation, without a deferred scan.
     """
 
     process: ProcessId
