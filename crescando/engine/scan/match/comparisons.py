@@ -118,7 +118,8 @@ class Comparisons:
             return self._operations[:0]
         shares = np.multiply.reduceat(self._sampled / self._n_sampled, self._starts[self._operations])
         is_frequent: Mask = shares * self._table.n_stored >= BITMAP_ROWS_MIN
-        return self._operations[(is_frequent & ~self._is_selective).nonzero()[0]]
+        frequent: I64 = self._operations[is_frequent & ~self._is_selective]
+        return frequent
 
     def select(self, source: Source, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps]:
         """Yield the visible rows for which the comparisons of the wanted operations hold."""
