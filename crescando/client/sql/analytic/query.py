@@ -24,7 +24,7 @@ from crescando.client.sql.analytic.compiler import Compiler, Program
 from crescando.client.sql.analytic.database import database
 from crescando.client.sql.analytic.extracts import Fetch
 from crescando.client.sql.parsing import Parsed
-from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError
+from crescando.errors import DeadlineError, ReadCancelledError, ReadFailedError, SnapshotExpiredError
 from crescando.protocol.requests import SchemaChanged
 from crescando.types import Position
 
@@ -93,15 +93,21 @@ class AnalyticQuery:
                 pages[0][0].position if pages else Position(0), names, duck.run(program, pages, worker)
             )
 
+        late = f"the query did not complete within {seconds:g} s and was cancelled"
         # DuckDB has no timeout, and would report a signal during a Python function as a failed query.
         try:
             outcome = _threads.start(lambda: self._compiled(desk, params, worker, seconds, execute), worker)
             outcome.add_done_callback(lambda _: woken.set())
             with cancellation.calling(woken.set):
                 if not woken.wait(seconds):
-                    raise DeadlineError(f"the query did not complete within {seconds:g} s and was cancelled")
+                    raise DeadlineError(late)
             cancellation.check()
             return outcome.result()
+        except SnapshotExpiredError:
+            # An extract gives up on its storage processes at the same deadline.
+            if time.monotonic() >= end_s:
+                raise DeadlineError(late) from None
+            raise
         except ReadFailedError as error:
             # DuckDB's own exit handler interrupts the queries that are still running.
             if type(error.__cause__).__name__ == "InterruptException":
