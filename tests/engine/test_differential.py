@@ -25,7 +25,7 @@ from crescando.engine.expressions.values import Value
 from crescando.engine.scan import engine as scan
 from crescando.engine.scan.match import comparisons, join
 from crescando.engine.scan.match.group import Coverage
-from crescando.engine.scan.read import rowset
+from crescando.engine.scan.read import collector, leading, rowset
 from crescando.engine.scan.write import inserts as incoming
 from crescando.engine.scan.write import matches as events
 from crescando.engine.scan.write import replay as order
@@ -209,14 +209,9 @@ def nulls_last_ascending(patch: pytest.MonkeyPatch) -> None:
 
 
 def first_rows_pruned_too_early(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(rowset, "_PENDING_MIN", 0)
-    patch.setattr(rowset.TopRows, "_note_worst", _note_best)
-
-
-def _note_best(self: Any, operations: Any, key: Value) -> None:
-    counts = np.bincount(operations, minlength=len(self._limits))
-    self._is_full = counts > 0
-    self._worst = key.take(np.minimum(np.cumsum(counts) - counts, max(len(operations) - 1, 0)))
+    patch.setattr(collector, "PAIRS_MIN", 1)
+    patch.setattr(leading, "ROWS_PER_STRIPE", 0.01)
+    patch.setattr(leading, "_bounds", lambda minima, limits: minima.min(axis=1))
 
 
 def after_image_told_as_before(patch: pytest.MonkeyPatch) -> None:
