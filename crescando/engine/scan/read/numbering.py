@@ -104,7 +104,7 @@ class Numbering:
 
 
 def _marked(parents: I64, keys: I64, nulls: I64 | None) -> tuple[I64, I64]:
-    """Give all NULLs of a parent one form; `keys` is changed."""
+    """Normalize the NULLs of each parent; `keys` is changed."""
     if nulls is not None:
         parents = parents.copy()
         parents[nulls] |= _NULL
