@@ -124,7 +124,7 @@ class Round:
         return sent
 
     def steps(self) -> Steps[None]:
-        """Give every statement an outcome and publish it."""
+        """Set and publish the outcome of every statement."""
         error: Exception = Unshared()
         try:
             yield from self._execute()

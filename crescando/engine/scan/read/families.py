@@ -61,7 +61,7 @@ class Families:
         return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._united])
 
     def reader(self, family: int) -> Reader:
-        """Give a reader that has read nothing yet."""
+        """Return a new, empty reader."""
         return Reader(self._united[family], self._key_ids, self._evaluator)
 
 
@@ -159,7 +159,7 @@ class Readers:
                 self._made[family] = reader
 
     def all(self) -> Iterator[Reader]:
-        """Give the reader of every family, also of those that found nothing."""
+        """Return the reader of every family, including those without matches."""
         return map(self._reader, range(len(self._families)))
 
 
