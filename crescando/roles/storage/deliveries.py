@@ -127,32 +127,12 @@ class Arrivals:
             shapes = _Shared(part.shared, self.shapes)
             if len(part.shared) <= LARGE_BYTES:
                 self._last_shapes = shapes
-        if len(part.number) == 1 and reads_at is None and self._take_lone(part, shapes):
-            return
         for start, run in decode_runs(part, shapes.__getitem__):
             if reads_at is None or run.is_read:
                 self._take_each(part, done, start, shapes, reads_at)
                 self._queue(run, reads_at)
                 done = start + len(run)
         self._take_each(part, done, len(part.number), shapes, reads_at)
-
-    def _take_lone(self, part: Delivery, shapes: _Shared) -> bool:
-        """Queue a delivery of one small, plain operation without slicing columns; False for any other."""
-        kind, payload = part.kind.item(), part.payload
-        if kind not in (_READ, _WRITE) or len(payload) > LARGE_BYTES:
-            return False
-        try:
-            call = decode_call(part.payload_of(0))
-            if call.then or not (known := shapes[call.shape]) or known.shape.table != part.table.item():
-                return False
-            parameters, scope = _parameters(known, call, kind), part.scopes[part.scope.item()]
-        except _UNDECODABLE:
-            return False
-        work = Operation(
-            part.position.item(), part.sender, part.number.item(), known.shape, parameters, scope
-        )
-        self._queue(Bunch((work,), len(payload) + OPERATION_BYTES, kind == _READ), None)
-        return True
 
     def _take_each(
         self, part: Delivery, start: int, stop: int, shapes: _Shared, reads_at: int | None
