@@ -98,6 +98,12 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.incoming": ("engine.scan.write.inserts",),
     "engine.index": ("engine.scan.match.index",),
     "engine.join": ("engine.scan.match.join",),
+    "engine.kernels.plain": (
+        "engine.kernels.probing",
+        "engine.kernels.packing",
+        "engine.kernels.grouping",
+        "engine.kernels.borders",
+    ),
     "engine.keys": ("engine.columns.sort_keys",),
     "engine.kv.operators": ("engine.scalar.operators",),
     "engine.kv.scalar": ("engine.scalar.terms",),

@@ -184,7 +184,7 @@ def main() -> None:
             results[name] = measure(run, data, name, parsed.share, parsed.trials)
             if parsed.system == "embedded":
                 results[name]["bytes"] = sum(x.get("bytes", 0) for x in store.cluster.statistics().values())
-                results[name]["kernels"] = kernels.active().name
+                results[name]["kernels"] = kernels.active()
     print(json.dumps(results))
 
 

@@ -72,7 +72,7 @@ def setting(plan: Plan) -> dict[str, Any]:
     """Say on what and how the measures were taken."""
     return {
         **machine(),
-        "kernels": kernels.active().name,
+        "kernels": kernels.active(),
         "durability": "none: everything is in memory",
         "tls": "none",
         "collector_thresholds": COLLECTOR_THRESHOLDS,

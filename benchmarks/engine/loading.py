@@ -56,7 +56,7 @@ def _in_a_process_of_its_own(stock: Stock) -> dict[str, Any]:
     command += [str(stock.plan.rows), str(stock.plan.seed)]
     # The system's allocator gives pages back, so that what is resident is what is in use.
     environment = {**os.environ, "ARROW_DEFAULT_MEMORY_POOL": "system", "OMP_NUM_THREADS": "1"}
-    if kernels.active().name == "numpy":
+    if kernels.active() == "numpy":
         environment[VARIABLE] = "numpy"
     done = subprocess.run(
         command, cwd=ROOT, env=environment, capture_output=True, text=True, timeout=TIMEOUT_S, check=False

@@ -18,6 +18,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.columns.string_heap import Texts, offsets_of
+from crescando.engine.kernels.texts import gather_slices
 from crescando.engine.statement.shape import Column, Kind, Shape
 from crescando.engine.validate import parameters_of
 from crescando.errors import TypeMismatchError
@@ -201,7 +202,7 @@ def _read_texts(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I
     start, length, present = size
     if (start + length > stop).any():
         return None
-    heap = kernels.active().texts.gather_slices(data, start, length)
+    heap = kernels.selected(gather_slices)(data, start, length)
     texts = Texts(heap, offsets_of(length), kind is DataType.BYTES)
     try:
         texts.check()

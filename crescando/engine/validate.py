@@ -20,7 +20,7 @@ from crescando.engine import kernels
 from crescando.engine.base import Piece
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.expressions.constants import is_single
-from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels.coding import NO_MASK, are_within
 from crescando.engine.statement.functions import CAST, aggregate_type, is_assignable, result_type
 from crescando.engine.statement.load_steps import Begin, LoadWrite
 from crescando.engine.statement.partition import carries_positions
@@ -299,7 +299,7 @@ def _validate_column(name: str, column: Column) -> None:
     if len(column.texts) and column.texts.binary is not (column.type is DataType.BYTES):
         raise TypeMismatchError(f"column {name!r} has dictionary values that are not {column.type.value}")
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
-    if not kernels.active().codes.are_within(np.ascontiguousarray(values), mask, len(column.dictionary)):
+    if not kernels.selected(are_within)(np.ascontiguousarray(values), mask, len(column.dictionary)):
         raise TypeMismatchError(f"column {name!r} has codes outside its dictionary")
 
 

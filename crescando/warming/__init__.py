@@ -85,7 +85,7 @@ def load(place: Path) -> None:
     locator.install(place)
     for name in cache.compiled_modules():
         importlib.import_module(f"{kernels.__name__}.{name}")
-    kernels.use(sys.modules[f"{kernels.__name__}.compiled"].KERNELS)
+    kernels.use("numba")
 
 
 def main(place: Path, *, waits: bool = True) -> None:
@@ -176,7 +176,7 @@ def _reset_after_fork() -> None:
     global _lock, _thread
     _lock = threading.Lock()
     _not_loading.set()
-    if kernels.active().name == "numpy":
+    if kernels.active() == "numpy":
         _thread = None
 
 

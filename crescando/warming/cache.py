@@ -51,7 +51,7 @@ def source_digest(*modules: str) -> str:
 
 def compiled_modules() -> list[str]:
     """Return the names of the modules that hold compiled kernels."""
-    return sorted(path.stem for path in SOURCES.glob("*compiled.py"))
+    return sorted(path.stem for path in SOURCES.glob("*_compiled.py"))
 
 
 def compiler_lock(place: Path) -> BaseFileLock:

@@ -84,7 +84,7 @@ def child(begun_s: float) -> Figures:
         read = table.prepare_select(["k"], "v = ?")
         took_s: dict[bool, list[float]] = {False: [], True: []}
         recent: deque[tuple[float, float]] = deque()
-        is_warm = kernels.active().name == "numba"
+        is_warm = kernels.active() == "numba"
         end_s = time.perf_counter() + LIMIT_S
         while len(took_s[True]) < READS_AFTER and time.perf_counter() < end_s:
             now_s = time.perf_counter()
@@ -97,12 +97,12 @@ def child(begun_s: float) -> Figures:
                 recent.popleft()
             if each_s > figures.stall_s:
                 figures.stall_s, figures.stall_at_s = each_s, time.time() - begun_s
-            if not is_warm and kernels.active().name == "numba":
+            if not is_warm and kernels.active() == "numba":
                 is_warm, figures.warm_s = True, time.time() - begun_s
             time.sleep(0.002)
     figures.before_s, figures.after_s = (_median(took_s[each]) for each in (False, True))
     figures.switch_s = max(each_s for _, each_s in recent)
-    figures.kernels = kernels.active().name
+    figures.kernels = kernels.active()
     return figures
 
 

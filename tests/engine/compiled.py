@@ -10,6 +10,7 @@ import subprocess
 import sys
 from collections.abc import Iterator
 from contextlib import contextmanager
+from functools import cache
 from types import ModuleType
 
 import pytest
@@ -17,31 +18,33 @@ import pytest
 from crescando import warming
 from crescando.engine import kernels
 
-_MODULE = "crescando.engine.kernels.compiled"
+
+def compiled_module(module: ModuleType) -> ModuleType:
+    """Return the compiled counterpart of a kernel module, without changing the kernel set in use."""
+    _load()
+    return sys.modules[f"{module.__name__}_compiled"]
 
 
-def compiled_module() -> ModuleType:
-    """Give the module of the compiled kernels; whoever comes first has them compiled, the others wait.
-
-    Which kernels are in use stays as it is. Skips where numba is not installed.
-    """
+@cache
+def _load() -> None:
+    """Import the compiled kernels; the first process compiles them, the others wait."""
     pytest.importorskip("numba")
-    if _MODULE not in sys.modules:
-        before, place = kernels.active(), warming.folder()
-        command = [sys.executable, "-m", "crescando.warming", str(place)]
-        # If that fails, what is wrong shows below, where the same is done here.
-        subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
-        warming.load(place)
-        kernels.use(before)
-    return sys.modules[_MODULE]
+    before, place = kernels.active(), warming.folder()
+    command = [sys.executable, "-m", "crescando.warming", str(place)]
+    # If this fails, `load` repeats the work in this process and shows the error.
+    subprocess.run(command, stdin=subprocess.DEVNULL, check=False)
+    warming.load(place)
+    kernels.use(before)
 
 
 @contextmanager
-def using(name: str) -> Iterator[str]:
+def using(name: kernels.KernelSet) -> Iterator[str]:
     """Put the kernels of ``numpy`` or ``numba`` in use for a while."""
+    if name == "numba":
+        _load()
     before = kernels.active()
-    kernels.use(compiled_module().KERNELS if name == "numba" else None)
+    kernels.use(name)
     try:
-        yield kernels.active().name
+        yield kernels.active()
     finally:
         kernels.use(before)

@@ -13,6 +13,7 @@ from pathlib import Path
 import pytest
 
 from crescando import warming
+from crescando.engine.kernels import probing
 from crescando.warming import cache
 from tests.engine.compiled import compiled_module
 
@@ -22,10 +23,10 @@ logging.basicConfig(level=logging.INFO, stream=sys.stderr, format="%(name)s %(me
 from crescando import warming
 from crescando.engine import kernels
 thread = warming.warm_kernels()
-assert kernels.active().name == "numpy"
+assert kernels.active() == "numpy"
 if thread is not None:
     thread.join()
-print(kernels.active().name)
+print(kernels.active())
 """
 
 
@@ -140,7 +141,7 @@ def test_a_damaged_cache_is_not_ready_and_keeps_its_sound_files(tmp_path, damage
 def test_the_cache_is_keyed_by_contents_and_not_by_path_or_age(tmp_path, monkeypatch):
     pytest.importorskip("numba")
     monkeypatch.delenv("CRESCANDO_KERNEL_CACHE", raising=False)
-    here, caller = warming.folder(), cache.source_digest("compiled")
+    here, caller = warming.folder(), cache.source_digest("probing_compiled")
     monkeypatch.setattr(cache, "SOURCES", shutil.copytree(cache.SOURCES, tmp_path / "copy"))
     for source in cache.SOURCES.glob("*.py"):
         os.utime(source, (0, 0))
@@ -149,7 +150,7 @@ def test_the_cache_is_keyed_by_contents_and_not_by_path_or_age(tmp_path, monkeyp
     with (cache.SOURCES / "unaligned.py").open("a") as inlined:
         inlined.write("# changed")
     assert warming.folder() != here
-    assert cache.source_digest("compiled") != caller
+    assert cache.source_digest("probing_compiled") != caller
 
 
 def test_no_second_compiler_starts_while_one_runs(tmp_path, monkeypatch):
@@ -181,7 +182,7 @@ def test_the_compiler_imports_nothing_from_the_working_directory(tmp_path):
 
 
 def test_a_child_forked_while_the_kernels_load_gets_them():
-    compiled_module()
+    compiled_module(probing)
     program = """
 import os, sys, time
 from crescando import warming
@@ -191,7 +192,7 @@ while "numba" not in sys.modules:
     time.sleep(0.01)
 if os.fork() == 0:
     warming.warm_kernels().join(60)
-    print(kernels.active().name, flush=True)
+    print(kernels.active(), flush=True)
     os._exit(0)
 os.wait()
 """

@@ -14,7 +14,7 @@ from crescando.client.data.columns import Mask, checked, column_from_array, colu
 from crescando.client.data.decimals import arrow_decimals, units_from_arrow
 from crescando.engine import kernels
 from crescando.engine.columns.string_heap import Texts, narrowed
-from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels.coding import NO_MASK, number_texts
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
@@ -93,7 +93,7 @@ def _from_texts(array: Any, definition: ColumnDef, valid: Mask | None) -> Column
     texts = _texts_of(array, definition.type is DataType.BYTES)
     mask = NO_MASK if valid is None else valid
     if not _is_mostly_distinct(texts, mask):
-        codes, firsts = kernels.active().codes.number_texts(texts.heap, texts.offsets, mask)
+        codes, firsts = kernels.selected(number_texts)(texts.heap, texts.offsets, mask)
         copied = texts.take(firsts)
     elif valid is None:
         # Storage deduplicates the few repeated strings.
@@ -116,7 +116,7 @@ def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
     n_present = int(np.count_nonzero(present)) if len(valid) else len(places)
     if 4 * n_present <= len(places):
         return False
-    _, firsts = kernels.active().codes.number_texts(looked_at.heap, looked_at.offsets, present)
+    _, firsts = kernels.selected(number_texts)(looked_at.heap, looked_at.offsets, present)
     return 4 * len(firsts) > 3 * n_present
 
 

@@ -22,6 +22,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.string_heap import Texts
+from crescando.engine.kernels.grouping import number_codes
 from crescando.engine.statement.functions import DATE_MAX, DATE_MIN, TIMESTAMP_MAX, TIMESTAMP_MIN
 from crescando.engine.statement.shape import Column
 from crescando.errors import TypeMismatchError
@@ -448,7 +449,7 @@ def _cut_down(codes: NDArray[Any], texts: Texts) -> tuple[NDArray[Any], Texts]:
     """Give codes with the texts that they use; a small list is left as it is."""
     if 4 * len(texts) <= len(codes) and len(texts.heap) <= 2 * len(codes):
         return codes, texts
-    used, numbers = kernels.active().number_codes(np.ascontiguousarray(codes, np.int32), len(texts))
+    used, numbers = kernels.selected(number_codes)(np.ascontiguousarray(codes, np.int32), len(texts))
     return numbers, texts.take(used)
 
 

@@ -20,8 +20,27 @@ from numpy.typing import NDArray
 from crescando.engine import kernels
 from crescando.engine.columns.pages import with_room
 from crescando.engine.columns.string_heap import NARROW_BYTES, Text, Texts, narrowed, offsets_of
-from crescando.engine.kernels.borders import GROUP, GROUP_BYTES, LENGTH_MAX, group_bytes, note_texts
-from crescando.engine.kernels.texts import HEAP_ROOM, load_prefixes, sort_slices
+from crescando.engine.kernels.borders import (
+    GROUP,
+    GROUP_BYTES,
+    LENGTH_MAX,
+    add_lengths,
+    group_bytes,
+    note_texts,
+    slices_of,
+)
+from crescando.engine.kernels.searching import search_order
+from crescando.engine.kernels.texts import (
+    HEAP_ROOM,
+    find_codes,
+    fingerprint_slices,
+    gather_slices,
+    intern_slices,
+    load_prefixes,
+    place_codes,
+    sort_slices,
+    take_slices,
+)
 from crescando.errors import InvariantError
 
 I64 = NDArray[np.int64]
@@ -48,7 +67,7 @@ _SLOTS_MIN = 8
 
 def hash_texts(heap: U8, starts: I64, lengths: I64) -> U64:
     """Give the hash by which pools find texts."""
-    return kernels.active().texts.fingerprint_slices(heap, starts, lengths)
+    return kernels.selected(fingerprint_slices)(heap, starts, lengths)
 
 
 def _code_bits(table: U32) -> int:
@@ -155,7 +174,7 @@ class Pool:
         if self._texts is not None or self._offsets.dtype != np.uint8:
             return self.texts.take(codes)
         places = np.ascontiguousarray(codes, np.int64)
-        heap, borders = kernels.active().texts.take_slices(self._heap, self._offsets, places)
+        heap, borders = kernels.selected(take_slices)(self._heap, self._offsets, places)
         return Texts(heap, narrowed(borders), self.binary)
 
     def slices(self, codes: NDArray[Any]) -> tuple[U8, I64, I64]:
@@ -164,7 +183,7 @@ class Pool:
 
     def add_lengths(self, weight: I64, codes: I32) -> None:
         """Add what texts take, in bytes, to what is given for each code; of none where it is below 0."""
-        kernels.active().add_lengths(weight, self._offsets, codes)
+        kernels.selected(add_lengths)(weight, self._offsets, codes)
 
     @property
     def text_bytes(self) -> int:
@@ -232,7 +251,7 @@ class Pool:
 
     def _slices(self, codes: NDArray[Any]) -> tuple[I64, I64]:
         """Give starts and lengths of some texts."""
-        return kernels.active().texts.slices_of(self._offsets, np.ascontiguousarray(codes, np.int64))
+        return kernels.selected(slices_of)(self._offsets, np.ascontiguousarray(codes, np.int64))
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
         self._place()
@@ -248,7 +267,7 @@ class Pool:
         self._make_room(lengths)
         while True:
             first = self._n_texts
-            some, n_texts, count = kernels.active().texts.intern_slices(
+            some, n_texts, count = kernels.selected(intern_slices)(
                 self._table,
                 _code_bits(self._table),
                 self._heap,
@@ -360,7 +379,7 @@ class Pool:
     def _find(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
         self._place()
         table = self._table
-        found: I64 = kernels.active().texts.find_codes(
+        found: I64 = kernels.selected(find_codes)(
             table, _code_bits(table), self._heap, self._offsets, hashes, heap, starts, lengths
         )
         return found
@@ -370,7 +389,7 @@ class Pool:
         first, begin = self._n_texts, self._make_room(lengths)
         cuts, at = np.flatnonzero(np.diff(np.cumsum(lengths) // _COPY_BYTES)) + 1, begin
         for some in zip(np.split(starts, cuts), np.split(lengths, cuts), strict=True):
-            copied = kernels.active().texts.gather_slices(heap, *some)
+            copied = kernels.selected(gather_slices)(heap, *some)
             self._heap[at : at + len(copied)] = copied
             at += len(copied)
         note_texts(self._offsets, first, begin, lengths)
@@ -392,7 +411,7 @@ class Pool:
         n = self._n_texts
         table = np.zeros(size, np.uint32)
         hashes = hash_texts(self._heap, *self._slices(np.arange(n)))
-        kernels.active().texts.place_codes(table, _code_bits(table), hashes, 0)
+        kernels.selected(place_codes)(table, _code_bits(table), hashes, 0)
         self._table = table
         self._n_placed = n
 
@@ -435,7 +454,7 @@ class Pool:
         self, known: _Sorted, heap: U8, starts: I64, lengths: I64, as_prefix: NDArray[np.bool_]
     ) -> tuple[I64, I64]:
         """Give how many texts of an order lie below each slice of a heap, and how many not above it."""
-        return kernels.active().search_order(
+        return kernels.selected(search_order)(
             self._heap, self._offsets, *known, heap, starts, lengths, as_prefix
         )
 

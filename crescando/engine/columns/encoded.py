@@ -21,6 +21,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.kernels.packing import take_bits
 
 
 class Packed(ABC):
@@ -84,7 +85,7 @@ class Bits(Packed):
     def __getitem__(self, rows: NDArray[Any] | slice) -> Mask:
         """Give the bits of some rows."""
         if not isinstance(rows, slice):
-            return kernels.active().take_bits(self.packed, np.ascontiguousarray(rows, np.int64))
+            return kernels.selected(take_bits)(self.packed, np.ascontiguousarray(rows, np.int64))
         start, stop, _ = rows.indices(8 * len(self.packed))
         first = start // 8
         unpacked = np.unpackbits(self.packed[first : -(-stop // 8)], bitorder="little")

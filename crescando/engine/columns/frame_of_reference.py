@@ -20,6 +20,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Packed
 from crescando.engine.columns.sort_keys import Mask
 from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_bytes, widen, widen_bytes
 from crescando.schema import DataType
 
 Numbers = NDArray[Any]
@@ -66,7 +67,7 @@ class Narrowed(Packed):
             return values
         values = np.empty(len(rows), self.dtype if self.scale > 0 else np.int64)
         places = np.ascontiguousarray(rows, np.int64)
-        kernels.active().take_bytes(self.numbers, places, self.base, max(self.scale, 1), values)
+        kernels.selected(take_bytes)(self.numbers, places, self.base, max(self.scale, 1), values)
         return values if self.scale > 0 else _divided(values, self.scale)
 
     def item(self, row: int) -> Any:
@@ -99,11 +100,11 @@ class Narrowed(Packed):
     def widen(self, numbers: Numbers, into: NDArray[Any]) -> None:
         """Write the values that some numbers stand for."""
         if self.scale < 0:
-            kernels.active().divide(_counted(numbers), -self.scale, into)
+            kernels.selected(divide)(_counted(numbers), -self.scale, into)
         elif numbers.ndim == 2:
-            kernels.active().widen_bytes(numbers, self.base, self.scale, into)
+            kernels.selected(widen_bytes)(numbers, self.base, self.scale, into)
         else:
-            kernels.active().widen(numbers, self.base, self.scale, into)
+            kernels.selected(widen)(numbers, self.base, self.scale, into)
 
     @property
     def width(self) -> int:
@@ -135,8 +136,8 @@ def _encode(values: NDArray[Any], valid: Mask | None, base: int, scale: int, wid
     numbers = _fresh(len(values), width)
     mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     wide = np.ascontiguousarray(values, np.int32 if values.dtype.itemsize < 4 else None)
-    pack = kernels.active().pack if numbers.ndim == 1 else kernels.active().pack_bytes
-    return numbers if pack(wide, mask, base, scale, numbers) else None
+    packer = kernels.selected(pack) if numbers.ndim == 1 else kernels.selected(pack_bytes)
+    return numbers if packer(wide, mask, base, scale, numbers) else None
 
 
 def _fresh(capacity: int, width: int) -> Numbers:
@@ -149,13 +150,13 @@ def _counted(numbers: Numbers) -> NDArray[Any]:
     if numbers.ndim == 1:
         return numbers
     whole = np.empty(len(numbers), np.int64)
-    kernels.active().widen_bytes(numbers, 0, 1, whole)
+    kernels.selected(widen_bytes)(numbers, 0, 1, whole)
     return whole
 
 
 def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
     values = np.empty(len(numbers), np.float64)
-    kernels.active().divide(numbers, -scale, values)
+    kernels.selected(divide)(numbers, -scale, values)
     return values
 
 

@@ -19,6 +19,7 @@ from crescando.engine import kernels
 from crescando.engine.columns.encoded import Packed
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels.counting import count_up, find_counted, spread_counted, take_counted
 
 I32 = NDArray[np.int32]
 
@@ -62,9 +63,7 @@ class Counted(Packed):
         """Give the lane with codes of rows behind those in use, or None if too many are odd."""
         codes = np.ascontiguousarray(codes, np.int32)
         mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
-        last, odd = kernels.active().counts.count_up(
-            codes, mask, n_rows, self._last, self._words, self._bases
-        )
+        last, odd = kernels.selected(count_up)(codes, mask, n_rows, self._last, self._words, self._bases)
         rows = np.append(self._odd_rows, odd.astype(np.int32))
         if _FEW * len(rows) > n_rows + len(codes):
             return None
@@ -88,13 +87,14 @@ class Counted(Packed):
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
         """Give the codes of some rows, copied."""
-        made = kernels.active().counts
         if not isinstance(rows, slice):
             wide = np.ascontiguousarray(rows, np.int64)
-            return made.take_counted(self._words, self._bases, self._odd_rows, self._odd_codes, wide)
+            return kernels.selected(take_counted)(
+                self._words, self._bases, self._odd_rows, self._odd_codes, wide
+            )
         start, stop, _ = rows.indices(len(self._words) * _WORD_ROWS)
         codes: I32 = np.empty(max(stop - start, 0), np.int32)
-        made.spread_counted(self._words, self._bases, start, codes)
+        kernels.selected(spread_counted)(self._words, self._bases, start, codes)
         first, end = self._odd_rows.searchsorted(np.array((start, start + len(codes)), np.int32)).tolist()
         codes[self._odd_rows[first:end] - start] = self._odd_codes[first:end]
         return codes
@@ -113,7 +113,7 @@ class Counted(Packed):
         """
         if stop <= start or not len(keys):
             return np.zeros(0, np.int64), np.zeros(0, np.int64)
-        rows, places = kernels.active().counts.find_counted(self._words, self._bases, start, stop, keys)
+        rows, places = kernels.selected(find_counted)(self._words, self._bases, start, stop, keys)
         first, end = np.searchsorted(self._odd_rows, (start, stop)).tolist()
         if first == end:
             return rows, places

@@ -15,7 +15,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from crescando.engine import kernels
-from crescando.engine.kernels.coding import PLAIN_ASCII, UNFIT
+from crescando.engine.kernels.coding import PLAIN_ASCII, UNFIT, examine_list
+from crescando.engine.kernels.texts import deal_slices, gather_slices, mark_slices, take_slices
 from crescando.errors import TypeMismatchError
 
 U8 = NDArray[np.uint8]
@@ -147,15 +148,14 @@ class Texts(Sequence[Any]):
 
     def decode(self, starts: I64, lengths: I64) -> list[Any]:
         """Give slices of the heap as Python objects."""
-        made = kernels.active().texts
         if not self.binary and len(starts):
             # Cut where a character stands that hardly any text has: in half of the time.
-            marked: str = made.mark_slices(self.heap, starts, lengths).tobytes().decode()
+            marked: str = kernels.selected(mark_slices)(self.heap, starts, lengths).tobytes().decode()
             parts = marked.split("\0")
             if len(parts) == len(starts) + 1:
                 parts.pop()
                 return parts
-        return self._cut(made.gather_slices(self.heap, starts, lengths), lengths)
+        return self._cut(kernels.selected(gather_slices)(self.heap, starts, lengths), lengths)
 
     def _cut(self, packed: U8, lengths: I64) -> list[Any]:
         """Give texts that lie end to end as Python objects."""
@@ -179,7 +179,7 @@ class Texts(Sequence[Any]):
         wide = places.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
-        heap, borders = kernels.active().texts.take_slices(self.heap, self.offsets, wide)
+        heap, borders = kernels.selected(take_slices)(self.heap, self.offsets, wide)
         taken = Texts(heap, narrowed(borders), self.binary)
         if self._decoded is not None and present is None and len(places) <= len(self._decoded):
             known = self._decoded
@@ -191,7 +191,7 @@ class Texts(Sequence[Any]):
         wide = places.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
-        heap, borders = kernels.active().texts.deal_slices(self.heap, self.offsets, wide, part, n_parts)
+        heap, borders = kernels.selected(deal_slices)(self.heap, self.offsets, wide, part, n_parts)
         return Texts(heap, narrowed(borders), self.binary)
 
     def slice(self, start: int, stop: int) -> Texts:
@@ -225,9 +225,7 @@ class Texts(Sequence[Any]):
         )
         found = UNFIT
         if fits:
-            found = kernels.active().codes.examine_list(
-                np.ascontiguousarray(heap), np.ascontiguousarray(offsets)
-            )
+            found = kernels.selected(examine_list)(np.ascontiguousarray(heap), np.ascontiguousarray(offsets))
         if found == UNFIT:
             raise TypeMismatchError("string list has invalid offsets")
         if self.binary or found == PLAIN_ASCII:

@@ -11,7 +11,8 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.dictionary import Pool
-from crescando.engine.kernels.query_sets import U32, run_automata
+from crescando.engine.kernels.base import U32
+from crescando.engine.kernels.query_sets import run_automata
 
 STRING_BYTES_MAX = 1_024
 """The longest string for automata; the NumPy kernel makes one pass for each byte."""

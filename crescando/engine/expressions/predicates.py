@@ -47,7 +47,7 @@ _FLOAT = {
 
 def is_fused(terms: Sequence[Term], n_rows: int) -> bool:
     """Return whether numexpr evaluates a conjunction on a given number of rows."""
-    if n_rows < ROWS_MIN or (n_rows > ROWS_MAX and kernels.active().name != "numpy"):
+    if n_rows < ROWS_MIN or (n_rows > ROWS_MAX and kernels.active() != "numpy"):
         return False
     leaves = list(_leaves(terms))
     return len(leaves) > 1 and any(isinstance(leaf, Apply) and _is_comparison(leaf) for leaf in leaves)

@@ -24,6 +24,7 @@ from crescando.engine.expressions.decimals import read, write
 from crescando.engine.expressions.patterns import STRING_BYTES_MAX, Automata
 from crescando.engine.expressions.patterns import like_matcher as like_matcher
 from crescando.engine.expressions.values import Errors, distinct_codes, raised
+from crescando.engine.kernels.texts import equal_slices
 from crescando.engine.statement.functions import TEXT_MAX, TIMESTAMP_MAX, TIMESTAMP_MIN, Cause
 from crescando.schema import DataType
 
@@ -248,11 +249,10 @@ def _begin_and_end(
     literals = [Texts.of(each) for each in (heads, tails)]
     head, tail = (each.lengths[number] for each in literals)
     matching: NDArray[np.bool_] = sizes >= head + tail
-    equal_slices = kernels.active().texts.equal_slices
     for literal, begins, spans in ((literals[0], starts, head), (literals[1], stops - tail, tail)):
         at = matching.nonzero()[0]
         firsts = literal.starts[number[at]]
-        same = equal_slices(heap, begins[at], spans[at], literal.heap, firsts, spans[at])
+        same = kernels.selected(equal_slices)(heap, begins[at], spans[at], literal.heap, firsts, spans[at])
         matching[at[~same]] = False
     return matching
 

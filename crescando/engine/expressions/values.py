@@ -20,6 +20,7 @@ from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.sort_keys import I64, Mask, order_keys
 from crescando.engine.columns.string_heap import Texts
+from crescando.engine.kernels.grouping import number_codes
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.shape import Column
 from crescando.schema import DataType
@@ -187,7 +188,7 @@ def to_column(value: Value) -> Column:
     pool = value.pool
     if pool is None or not value.type.is_textual:
         return Column(value.type, np.ascontiguousarray(data, PHYSICAL[value.type]), valid)
-    used, codes = kernels.active().number_codes(np.ascontiguousarray(data, np.int32), len(pool))
+    used, codes = kernels.selected(number_codes)(np.ascontiguousarray(data, np.int32), len(pool))
     return Column(value.type, codes, valid, pool.take(used))
 
 

@@ -1,74 +1,46 @@
-"""Inner loops of the scan: one set in NumPy, a compiled twin of the same signatures.
+"""The inner loops of the scan, each in a NumPy version and a version compiled by numba.
 
-Rules of the file: every kernel is a pure function of flat arrays, and both sets
-give bit-identical results, so that which one runs changes the time and nothing
-else. NumPy serves from the start; a composition root may put the compiled set
-in its place at any moment, also between two blocks of one scan.
+A function marked ``@kernel`` in module ``x`` is the NumPy version and the specification. Its compiled
+version has the same name in module ``x_compiled``. Callers write ``selected(find_few)(keys, constants)``;
+a direct call always runs the NumPy version.
 
-Entry point: `use`.
-Reading order: base, plain, compiled.
+Invariants:
+
+- A kernel depends only on its arguments, and both versions return bit-identical results. `crescando.warming`
+  may therefore switch to the compiled set at any moment, even between two blocks of one scan.
+- Compiled kernels declare their signatures, so they are compiled at import and never during a scan.
+  They release the GIL.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from typing import Any, TypeVar
+from functools import cache
+from typing import Any, Literal
 
-from crescando.engine.kernels import coding, counting, plain, posting, searching, texts
-from crescando.engine.kernels.base import Kernels
+from crescando.engine.kernels.base import F
 
-F = TypeVar("F", bound=Callable[..., Any])
+KernelSet = Literal["numpy", "numba"]
 
-_PLAIN = Kernels(
-    name="numpy",
-    intervals_alone=4,
-    find_few=plain.find_few,
-    find_between=plain.find_between,
-    find_direct=plain.find_direct,
-    find_hashed=plain.find_hashed,
-    find_intervals=plain.find_intervals,
-    fold=plain.fold,
-    within=plain.within,
-    pair_up=plain.pair_up,
-    post_direct=posting.post_direct,
-    append_digit=plain.append_digit,
-    pair_within=plain.pair_within,
-    group_order=plain.group_order,
-    search_order=searching.search_order,
-    group_places=plain.group_places,
-    scatter=plain.scatter,
-    divide=plain.divide,
-    pack=plain.pack,
-    pack_bytes=plain.pack_bytes,
-    widen_bytes=plain.widen_bytes,
-    take_bytes=plain.take_bytes,
-    take_bits=plain.take_bits,
-    widen=plain.widen,
-    number_codes=plain.number_codes,
-    add_lengths=plain.add_lengths,
-    texts=texts.PLAIN,
-    codes=coding.PLAIN,
-    counts=counting.PLAIN,
-)
-
-_active = _PLAIN
+_active: KernelSet = "numpy"
 
 
-def active() -> Kernels:
-    """Give the kernels in use."""
+def active() -> KernelSet:
+    """Return the name of the kernel set in use."""
     return _active
 
 
-def selected(kernel: F) -> F:
-    """Return a NumPy kernel, or its namesake in ``<its module>_compiled`` if the compiled set is in use."""
-    if _active is _PLAIN:
-        return kernel
-    compiled: F = getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)
-    return compiled
-
-
-def use(kernels: Kernels | None) -> None:
-    """Put a set of kernels in use; None for the NumPy ones."""
+def use(kernel_set: KernelSet) -> None:
+    """Switch the kernel set. ``numba`` requires that all ``*_compiled`` modules have been imported."""
     global _active
-    _active = _PLAIN if kernels is None else kernels
+    _active = kernel_set
+
+
+def selected(kernel: F) -> F:
+    """Return the version of a NumPy kernel that belongs to the set in use."""
+    return kernel if _active == "numpy" else _compiled_version(kernel)
+
+
+@cache
+def _compiled_version(kernel: Any) -> Any:
+    return getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)

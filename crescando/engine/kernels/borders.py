@@ -14,7 +14,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-I64 = NDArray[np.int64]
+from crescando.engine.kernels.base import I32, I64, kernel
 
 GROUP = 16
 GROUP_BYTES = 20
@@ -25,6 +25,7 @@ LENGTH_MAX = 255
 _PLACES = np.arange(GROUP)
 
 
+@kernel
 def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
     """Give where some texts begin, and how long they are.
 
@@ -72,3 +73,20 @@ def note_texts(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> N
 def group_bytes(n_texts: int) -> int:
     """Give how many bytes offsets in groups take."""
     return GROUP_BYTES * (n_texts // GROUP + 1)
+
+
+@kernel
+def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
+    """Add what texts take, in bytes.
+
+    Parameters
+    ----------
+    weight : ndarray of int64, shape (n,)
+        Changed in place.
+    offsets : ndarray
+        Of a pool; see `borders`.
+    codes : ndarray of int32, shape (n,)
+        Texts; below 0 for none.
+    """
+    _, lengths = slices_of(offsets, np.maximum(codes, 0).astype(np.int64))
+    weight += np.where(codes >= 0, lengths, 0)

@@ -9,13 +9,20 @@ from __future__ import annotations
 from typing import Any
 
 import numpy as np
-from numba import njit
+from numba import njit, types
+from numpy.typing import NDArray
 
+from crescando.engine.kernels.base import I32, I64
+from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import load_word, prefetch
 
 _ONE, _EIGHT = np.uint64(1), np.uint64(8)
 _ALL, _LOWER = np.uint64(0xFFFF_FFFF_FFFF_FFFF), np.uint64(0xFFFF_FFFF)
 _EVEN, _SUMMED, _TOP = np.uint64(0x00FF_00FF_00FF_00FF), np.uint64(0x0001_0001_0001_0001), np.uint64(48)
+
+
+OFFSET_TYPES = types.uint32, types.int64, types.uint8
+"""The element types of a dictionary's offsets."""
 
 
 @njit(cache=True, nogil=True, inline="always")
@@ -68,3 +75,27 @@ def prefetch_border(offsets: Any, code: Any) -> Any:
         prefetch(offsets, code)
     else:
         prefetch(offsets, _group(code))
+
+
+def _slices_signature(offsets: Any) -> Any:
+    result: Any = types.UniTuple  # numba has no types for it.
+    return result(types.int64[::1], 2)(readable(offsets), readable(types.int64))
+
+
+@compiled(*map(_slices_signature, OFFSET_TYPES))
+def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
+    """Give where some texts lie; see `borders.slices_of`."""
+    starts, lengths = np.empty(codes.size, np.int64), np.empty(codes.size, np.int64)
+    for i in range(codes.size):
+        starts[i] = begin_of(offsets, codes[i])
+        lengths[i] = length_of(offsets, codes[i])
+    return starts, lengths
+
+
+@compiled(*[f"void(int64[::1], {offset}[::1], int32[::1])" for offset in ("uint32", "int64", "uint8")])
+def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
+    """Add what texts take; see `borders.add_lengths`."""
+    for i in range(codes.size):
+        code = np.int64(codes[i])
+        if code >= 0:
+            weight[i] += length_of(offsets, code)

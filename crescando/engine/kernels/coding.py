@@ -7,18 +7,13 @@ what it is given once, since a load is many columns of a few thousand rows.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.kernels.base import I32, I64, U8, Mask, kernel
 from crescando.engine.kernels.texts import fingerprint_slices, first_alike
-
-I64 = NDArray[np.int64]
-I32 = NDArray[np.int32]
-U8 = NDArray[np.uint8]
-Mask = NDArray[np.bool_]
 
 NO_MASK: Mask = np.zeros(0, np.bool_)
 
@@ -26,6 +21,7 @@ UNFIT, PLAIN_ASCII, OTHER = -1, 0, 1
 """What `examine_list` says of a list: its offsets do not fit it; all bytes are ASCII; some are not."""
 
 
+@kernel
 def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
     """Say whether the offsets of texts ascend from 0 to the end of their heap, and whether all are ASCII.
 
@@ -39,6 +35,7 @@ def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
     return OTHER if len(heap) and int(heap.max()) >= 0x80 else PLAIN_ASCII
 
 
+@kernel
 def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64]:
     """Number the distinct texts of a list in the order in which they come.
 
@@ -65,12 +62,14 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
     return numbers, rows[fresh]
 
 
+@kernel
 def are_within(codes: I32, valid: Mask, n_texts: int) -> bool:
     """Say whether all codes are of one of `n_texts` texts."""
     some = codes[valid] if len(valid) else codes
     return len(some) == 0 or (int(some.min()) >= 0 and int(some.max()) < n_texts)
 
 
+@kernel
 def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
     """Give the texts that are used, ascending, and whether each row has one of its own, in their order.
 
@@ -88,6 +87,7 @@ def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
     return seen.nonzero()[0], False
 
 
+@kernel
 def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
     """Give ``known[codes]``, and 0 where not valid."""
     if len(valid) == 0:
@@ -96,16 +96,3 @@ def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
     rows = valid.nonzero()[0]
     spread[rows] = known.take(codes[rows])
     return spread
-
-
-class CodeKernels(NamedTuple):
-    """A set of these functions."""
-
-    examine_list: Callable[[U8, NDArray[Any]], int]
-    number_texts: Callable[[U8, NDArray[Any], Mask], tuple[I32, I64]]
-    are_within: Callable[[I32, Mask, int], bool]
-    used_texts: Callable[[I32, Mask, int], tuple[I64, bool]]
-    spread_codes: Callable[[I32, I32, Mask], I32]
-
-
-PLAIN = CodeKernels(examine_list, number_texts, are_within, used_texts, spread_codes)

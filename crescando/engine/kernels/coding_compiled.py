@@ -11,8 +11,8 @@ import numpy as np
 from numba import njit, types
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.coding import I32, I64, U8, CodeKernels, Mask
-from crescando.engine.kernels.texts_compiled import compiled, readable
+from crescando.engine.kernels.base import I32, I64, U8, Mask
+from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import load_bytes, load_word
 
 _NUMBERED_BITS = 8
@@ -217,6 +217,3 @@ def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
         for row in range(codes.size):
             spread[row] = known[codes[row]] if valid[row] else 0
     return spread
-
-
-COMPILED = CodeKernels(examine_list, number_texts, are_within, used_texts, spread_codes)

@@ -14,7 +14,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.plain import I64, U64, Mask, take_bits, widen_bytes
+from crescando.engine.kernels.base import I64, U64, Mask, kernel
+from crescando.engine.kernels.packing import take_bits, widen_bytes
 
 COMPARE, INSIDE, OUTSIDE, HAS_BIT, IS_NULL, NOT_NULL, OR_BEGIN, OR_NEXT, OR_END = range(9)
 """`COMPARE` keeps the rows within the interval that are not NULL, and may not occur inside a union.
@@ -42,6 +43,7 @@ _DENSE = 256
 """While more than one row in this many survives, comparing a whole column is faster than gathering."""
 
 
+@kernel
 def sweep(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, n_pairs: int
 ) -> Iterator[tuple[I64, I64]]:
@@ -63,6 +65,7 @@ def sweep(
         yield _joined(held)
 
 
+@kernel
 def select(
     columns: Columns, n_rows: int, starts: I64, table: I64, operations: I64, among: U64 | None
 ) -> tuple[U64, I64]:
@@ -111,6 +114,7 @@ def _joined(chunks: list[tuple[I64, I64]]) -> tuple[I64, I64]:
     return chunks[0] if len(chunks) == 1 else (np.concatenate(rows), np.concatenate(operations))
 
 
+@kernel
 def verify(columns: Columns, starts: I64, table: I64, rows: I64, operations: I64) -> tuple[I64, I64]:
     """Return the pairs that satisfy all comparisons of their operation."""
     kept = np.ones(len(rows), np.bool_)

@@ -14,6 +14,7 @@ from llvmlite import ir
 from numba import njit, types
 from numba.extending import intrinsic
 
+from crescando.engine.kernels.base import I64, U64
 from crescando.engine.kernels.comparing import (
     COMPARE,
     DEPTH_MAX,
@@ -28,7 +29,6 @@ from crescando.engine.kernels.comparing import (
     Columns,
 )
 from crescando.engine.kernels.lanes import count_bits
-from crescando.engine.kernels.plain import I64, U64
 
 _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""

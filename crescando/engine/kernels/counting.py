@@ -1,27 +1,21 @@
 """Codes that count up from row to row: which rows take the next one, in words of 64 bits.
 
-Rules of the file: as in `crescando.engine.kernels.plain`. Row r's bit is bit ``r % 64`` of word
+Rules of the file: as in `crescando.engine.kernels.probing`. Row r's bit is bit ``r % 64`` of word
 ``r // 64``, and its code is the word's base and how many bits up to its own are set. Codes for
 which that does not hold are *odd* and stand in lists beside, ascending by row.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import NamedTuple
-
 import numpy as np
-from numpy.typing import NDArray
 
-I64 = NDArray[np.int64]
-I32 = NDArray[np.int32]
-U64 = NDArray[np.uint64]
-Mask = NDArray[np.bool_]
+from crescando.engine.kernels.base import I32, I64, U64, Mask, kernel
 
 _LANES = 64
 _FULL = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
 
+@kernel
 def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: I32) -> tuple[int, I64]:
     """Write bits and bases of rows that come behind others.
 
@@ -69,6 +63,7 @@ def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: 
     return int(highest[-1]), odd.nonzero()[0] + first
 
 
+@kernel
 def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
     """Write the codes of consecutive rows, odd ones left out of account."""
     word, stop = first // _LANES, -(-(first + len(into)) // _LANES)
@@ -78,6 +73,7 @@ def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
     into[:] = codes.reshape(-1)[start : start + len(into)]
 
 
+@kernel
 def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I64) -> I32:
     """Give the codes of some rows."""
     at = rows >> 6
@@ -89,6 +85,7 @@ def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I6
     return codes
 
 
+@kernel
 def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tuple[I64, I64]:
     """Find the rows ``start:stop`` that have some codes, odd ones left out of account.
 
@@ -114,15 +111,3 @@ def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tu
     places = np.repeat(np.arange(len(keys)), counts)
     before = np.cumsum(counts) - counts
     return np.arange(len(places)) + (first - before)[places] + start, places
-
-
-class CountKernels(NamedTuple):
-    """A set of these functions."""
-
-    count_up: Callable[[I32, Mask, int, int, U64, I32], tuple[int, I64]]
-    spread_counted: Callable[[U64, I32, int, I32], None]
-    take_counted: Callable[[U64, I32, I32, I32, I64], I32]
-    find_counted: Callable[[U64, I32, int, int, I64], tuple[I64, I64]]
-
-
-PLAIN = CountKernels(count_up, spread_counted, take_counted, find_counted)

@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from numba import njit, types
 
-from crescando.engine.kernels.counting import I32, I64, U64, CountKernels, Mask
-from crescando.engine.kernels.texts_compiled import compiled, readable
+from crescando.engine.kernels.base import I32, I64, U64, Mask
+from crescando.engine.kernels.jit import compiled, readable
 
 _ONE, _THREE, _EIGHT, _SIXTY_THREE = np.uint64(1), np.uint64(3), np.uint64(8), np.uint64(63)
 _BYTE = np.uint64(0xFF)
@@ -181,6 +181,3 @@ def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tu
             places[at] = i
             at += 1
     return rows, places
-
-
-COMPILED = CountKernels(count_up, spread_counted, take_counted, find_counted)

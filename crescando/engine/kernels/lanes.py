@@ -17,7 +17,7 @@ from llvmlite import ir
 from numba import types
 from numba.extending import intrinsic
 
-from crescando.engine.kernels.plain import HASH_HIGH, HASH_LOW
+from crescando.engine.kernels.probing import HASH_HIGH, HASH_LOW
 
 LANES = 16
 

@@ -1,8 +1,4 @@
-"""Numbers in fewer bytes than their type has, and truth in bits: for compiled kernels.
-
-Rules of the file: as in `crescando.engine.kernels.compiled`. Twins of functions of
-`crescando.engine.kernels.plain`.
-"""
+"""The numba versions of `crescando.engine.kernels.packing`."""
 
 from __future__ import annotations
 
@@ -14,7 +10,7 @@ from numba import types
 from numpy.typing import NDArray
 
 from crescando.engine.kernels.base import I64, U8, Mask
-from crescando.engine.kernels.texts_compiled import compiled, readable
+from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import copy_word, load_bytes, load_word
 
 _CHUNK = 4096
@@ -25,7 +21,7 @@ _WIDE = ("int32", "int64")
 
 @compiled("boolean[::1](uint8[::1], int64[::1])")
 def take_bits(packed: U8, rows: I64) -> Mask:
-    """Give some bits; see `plain.take_bits`."""
+    """Give some bits; see `packing.take_bits`."""
     bits = np.empty(rows.size, np.bool_)
     for i in range(rows.size):
         bits[i] = (packed[rows[i] >> 3] >> np.uint8(rows[i] & 7)) & 1
@@ -43,14 +39,14 @@ _SIGNED = ("int8", "int16", "int32", "int64")
     ]
 )
 def widen(numbers: NDArray[Any], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers as the values they stand for; see `plain.widen`."""
+    """Give numbers as the values they stand for; see `packing.widen`."""
     for i in range(numbers.size):
         into[i] = np.int64(numbers[i]) * scale + base
 
 
 @compiled(*[f"void({kind}[::1], int64, float64[::1])" for kind in _SIGNED])
 def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> None:
-    """Give numbers divided by another one; see `plain.divide`."""
+    """Give numbers divided by another one; see `packing.divide`."""
     by = np.float64(divisor)
     for i in range(numbers.size):
         into[i] = np.float64(numbers[i]) / by
@@ -95,7 +91,7 @@ def _pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArra
 
 @compiled(*_pack_signatures(_WHOLE))
 def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any]) -> bool:
-    """Write narrower numbers; see `plain.pack`."""
+    """Write narrower numbers; see `packing.pack`."""
     for start in range(0, values.size, _CHUNK):
         some = slice(start, start + _CHUNK)
         if not _pack(values[some], valid[some], base, scale, into[some], into.itemsize):
@@ -105,7 +101,7 @@ def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray
 
 @compiled(*_pack_signatures([types.uint8[:, ::1]]))
 def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U8) -> bool:
-    """Write numbers in some bytes each; see `plain.pack_bytes`."""
+    """Write numbers in some bytes each; see `packing.pack_bytes`."""
     packed, width = into.reshape(-1), into.shape[1]
     numbers = np.empty(_CHUNK, np.int64)
     words = numbers.view(np.uint8)
@@ -125,7 +121,7 @@ def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U
 
 @compiled(*[f"void(uint8[:, ::1], int64, int64, {wide}[::1])" for wide in _WIDE])
 def widen_bytes(numbers: U8, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers of some bytes as the values they stand for; see `plain.widen_bytes`."""
+    """Give numbers of some bytes as the values they stand for; see `packing.widen_bytes`."""
     packed, width = numbers.reshape(-1), numbers.shape[1]
     left, right = np.uint64(64 - 8 * width), np.int64(64 - 8 * width)
     # Of the last ones less than eight bytes can be read.
@@ -138,7 +134,7 @@ def widen_bytes(numbers: U8, base: int, scale: int, into: NDArray[Any]) -> None:
 
 @compiled(*[f"void(uint8[:, ::1], int64[::1], int64, int64, {wide}[::1])" for wide in _WIDE])
 def take_bytes(numbers: U8, rows: I64, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give some of the numbers of some bytes; see `plain.take_bytes`."""
+    """Give some of the numbers of some bytes; see `packing.take_bytes`."""
     packed, width = numbers.reshape(-1), numbers.shape[1]
     left, right = np.uint64(64 - 8 * width), np.int64(64 - 8 * width)
     for i in range(into.size):

@@ -1,20 +1,18 @@
 """Postings: constants that lie close together, each with the operations that want it.
 
-Rules of the file: as in `crescando.engine.kernels.plain`.
+Rules of the file: as in `crescando.engine.kernels.probing`.
 """
 
 from __future__ import annotations
 
 import numpy as np
-from numpy.typing import NDArray
 
-I64 = NDArray[np.int64]
-I32 = NDArray[np.int32]
-U64 = NDArray[np.uint64]
+from crescando.engine.kernels.base import I32, I64, U64, kernel
 
 
+@kernel
 def post_direct(keys: I64, operations: I64, base: int, spread: int) -> tuple[U64, I32, I64, I64, I64]:
-    """Post operations to their constants, for `plain.find_direct`.
+    """Post operations to their constants, for `probing.find_direct`.
 
     Parameters
     ----------

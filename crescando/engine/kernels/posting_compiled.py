@@ -1,6 +1,6 @@
 """Postings, compiled by numba: the twins of `crescando.engine.kernels.posting`.
 
-Rules of the file: as in `crescando.engine.kernels.compiled`.
+Rules of the file: as in `crescando.engine.kernels`.
 """
 
 from __future__ import annotations
@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 from numba import njit, types
 
+from crescando.engine.kernels.base import I32, I64, U64
 from crescando.engine.kernels.lanes import count_bits
-from crescando.engine.kernels.posting import I32, I64, U64
 
 _ONE, _SIXTY_THREE = np.uint64(1), np.uint64(63)
 

@@ -5,11 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 import numpy as np
-from numpy.typing import NDArray
 
-from crescando.engine.kernels.base import I32, I64, U8, U64
-
-U32 = NDArray[np.uint32]
+from crescando.engine.kernels.base import I32, I64, U8, U32, U64, kernel
 
 NO_MINIMUM = (1 << 63) - 1
 
@@ -18,6 +15,7 @@ NARROW_SUM_MAX = 1 << 26
 HASH_KEY, HASH_PARENT = np.uint64(0x9E37_79B9_7F4A_7C15), np.uint64(0xD6E8_FEB8_6659_FD93)
 
 
+@kernel
 def list_rows(bitmaps: U64, counts: I64) -> I64:
     """Return the rows of one bitmap after another, given their populations."""
     words = bitmaps.ravel()
@@ -27,6 +25,7 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
     return rows
 
 
+@kernel
 def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
     """Aggregate each bitmap's rows by cell; the result has the shape (fields, bitmaps, cells).
 
@@ -42,6 +41,7 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
     return found
 
 
+@kernel
 def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
     """Sum or minimize the numbers of each bitmap's rows by ``row % 64``; shape (bitmaps, 64).
 
@@ -60,6 +60,7 @@ def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
     return found
 
 
+@kernel
 def number_keys(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> tuple[int, int]:
@@ -102,6 +103,7 @@ def number_keys(
     return n_done, len(leaders)
 
 
+@kernel
 def number_cells(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
@@ -115,6 +117,7 @@ def number_cells(
     return len(leaders)
 
 
+@kernel
 def run_automata(heap: U8, starts: I64, lengths: I64, moves: U32, initial: U32) -> U32:
     """Run bit-parallel automata over strings, and return their final states; shape (words, strings).
 

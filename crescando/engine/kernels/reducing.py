@@ -7,8 +7,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels import plain
-from crescando.engine.kernels.base import I32, I64, U8, Mask
+from crescando.engine.kernels import packing
+from crescando.engine.kernels.base import I32, I64, U8, Mask, kernel
 
 Cells = NDArray[np.uint16]
 
@@ -16,12 +16,14 @@ FLOAT_LIMBS = 72
 """An upper bound on the 32-bit limbs that the finite floats span."""
 
 
+@kernel
 def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
     """Return the count and the sum of each cell, for at most 2**21 numbers of at most 32 bits."""
     wide = cells.astype(np.int64)
     return np.bincount(wide, minlength=n_cells), np.bincount(wide, numbers, n_cells).astype(np.int64)
 
 
+@kernel
 def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
     """Return the minimum and maximum of each cell; in an empty cell the minimum is the greater."""
     low, high, wide = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32), numbers.astype(np.int64)
@@ -41,6 +43,7 @@ def float_digits(numbers: NDArray[np.float64]) -> tuple[I64, list[NDArray[np.flo
     return shift >> 5, [np.copysign(digit, numbers) for digit in digits]
 
 
+@kernel
 def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: int) -> I64:
     """Return the exact sums of at most 2**21 finite floats, as `FLOAT_LIMBS` digits per group."""
     limbs, digits = float_digits(numbers)
@@ -50,20 +53,23 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
     return sums
 
 
+@kernel
 def copy_widened(
     into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
     """Set ``into[places] = base + scale * numbers[rows]``; a matrix holds numbers of three bytes."""
     values = np.empty(len(rows), into.dtype)
-    (plain.widen if numbers.ndim == 1 else plain.widen_bytes)(numbers[rows], base, scale, values)
+    (packing.widen if numbers.ndim == 1 else packing.widen_bytes)(numbers[rows], base, scale, values)
     into[places] = values
 
 
+@kernel
 def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
     """Set ``into[places]`` to the bits of some rows."""
-    into[places] = plain.take_bits(packed, rows)
+    into[places] = packing.take_bits(packed, rows)
 
 
+@kernel
 def unpack_triples(packed: U8) -> I32:
     """Return the signed three-byte integers in a flat array, which is not empty."""
     numbers = np.empty(len(packed) // 3, np.int32)
@@ -73,6 +79,7 @@ def unpack_triples(packed: U8) -> I32:
     return numbers
 
 
+@kernel
 def look_up(table: I32, codes: NDArray[Any], offset: int) -> I32:
     """Return ``table[codes + offset]``; the result is arbitrary where that lies outside the table."""
     return table.take(codes.astype(np.int64) + offset, mode="clip")

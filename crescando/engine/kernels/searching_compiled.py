@@ -1,6 +1,6 @@
 """The search for texts in order, compiled by numba: the twin of `crescando.engine.kernels.searching`.
 
-Rules of the file: as in `crescando.engine.kernels.compiled`. Many searches take
+Rules of the file: as in `crescando.engine.kernels`. Many searches take
 each step together: what one of them waits for from memory, others wait for at
 the same time.
 """
@@ -14,8 +14,8 @@ import numpy as np
 from numba import njit, types
 from numpy.typing import NDArray
 
+from crescando.engine.kernels.base import I32, I64, U8, U64, Mask
 from crescando.engine.kernels.borders_compiled import begin_of, length_of
-from crescando.engine.kernels.texts import I32, I64, U8, U64, Mask
 from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
 _TOGETHER = 32

@@ -11,20 +11,13 @@ never proves equality, the bytes do.
 
 from __future__ import annotations
 
-from collections.abc import Callable
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
+from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask, kernel
 from crescando.engine.kernels.borders import end_of, note_texts, slices_of
-
-U8 = NDArray[np.uint8]
-U64 = NDArray[np.uint64]
-U32 = NDArray[np.uint32]
-I32 = NDArray[np.int32]
-I64 = NDArray[np.int64]
-Mask = NDArray[np.bool_]
 
 _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _MIX_1 = np.uint64(0xBF58_476D_1CE4_E5B9)
@@ -74,11 +67,13 @@ def load_prefixes(heap: U8, starts: I64, lengths: I64) -> U64:
     return load_words(heap, starts, lengths).byteswap()
 
 
+@kernel
 def hash_words(words: U64, seed: np.uint64) -> U64:
     """Hash 64-bit words."""
     return mix(mix(words ^ seed) + _GOLDEN)
 
 
+@kernel
 def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
     """Hash slices in words of eight bytes, zero padded, with the length mixed in first."""
     state = mix(lengths.astype(np.uint64) + _GOLDEN ^ seed)
@@ -102,6 +97,7 @@ def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
     return mix(state)
 
 
+@kernel
 def fingerprint_slices(heap: U8, starts: I64, lengths: I64) -> U64:
     """Hash slices for a table in memory: one multiplication for each word of eight bytes."""
     state = lengths.astype(np.uint64) * _GOLDEN
@@ -131,6 +127,7 @@ def _fold(state: U64, words: U64) -> U64:
     return mixed ^ (mixed >> np.uint64(32))
 
 
+@kernel
 def equal_slices(
     left: U8, left_starts: I64, left_lengths: I64, right: U8, right_starts: I64, right_lengths: I64
 ) -> Mask:
@@ -183,6 +180,7 @@ def compare_slices(
     return result
 
 
+@kernel
 def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     """Copy slices end to end."""
     total = int(lengths.sum())
@@ -197,6 +195,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     return copied
 
 
+@kernel
 def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     """Copy slices with a byte 0 behind each."""
     data = np.ascontiguousarray(heap).data
@@ -204,6 +203,7 @@ def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     return np.frombuffer(b"".join([bytes(data[start:stop]) + b"\0" for start, stop in pairs]), np.uint8)
 
 
+@kernel
 def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
     """Copy the slices at some places of a list, none where a place is negative; gives their offsets too.
 
@@ -225,6 +225,7 @@ def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
     return gather_slices(heap, starts, lengths), borders
 
 
+@kernel
 def deal_slices(heap: U8, offsets: NDArray[Any], places: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
     """Copy the slices at some places of a list, part by part; as `take_slices` does.
 
@@ -245,6 +246,7 @@ def _slots_of(hashes: U64, size: int) -> I64:
     return slots
 
 
+@kernel
 def find_codes(
     table: U32,
     bits: int,
@@ -297,6 +299,7 @@ def find_codes(
     return found
 
 
+@kernel
 def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
     """Put codes from `first` on, none of which is there, into a table with room for them."""
     size, shift = len(table), np.uint64(bits)
@@ -313,6 +316,7 @@ def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
         slots[slots == size] = 0
 
 
+@kernel
 def intern_slices(
     table: U32,
     bits: int,
@@ -377,6 +381,7 @@ def first_alike(heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
     return leader
 
 
+@kernel
 def renumber(codes: I32, n_texts: int) -> I64:
     """Number the texts that some codes stand for, without gaps; gives the codes that are used, ascending.
 
@@ -434,38 +439,3 @@ def _unsettled(begins: Mask, places: I64, longer: Mask) -> tuple[I64, I64]:
     undecided = np.bincount(run, longer) > 0
     keep = (several & undecided)[run].nonzero()[0]
     return places[keep], run[keep]
-
-
-class TextKernels(NamedTuple):
-    """A set of these functions, of which the compiled ones have their own."""
-
-    hash_words: Callable[[U64, np.uint64], U64]
-    hash_slices: Callable[[U8, I64, I64, np.uint64], U64]
-    fingerprint_slices: Callable[[U8, I64, I64], U64]
-    equal_slices: Callable[[U8, I64, I64, U8, I64, I64], Mask]
-    gather_slices: Callable[[U8, I64, I64], U8]
-    mark_slices: Callable[[U8, I64, I64], U8]
-    take_slices: Callable[[U8, NDArray[Any], I64], tuple[U8, I64]]
-    deal_slices: Callable[[U8, NDArray[Any], I64, U8, int], tuple[U8, I64]]
-    find_codes: Callable[[U32, int, U8, NDArray[Any], U64, U8, I64, I64], I64]
-    place_codes: Callable[[U32, int, U64, int], None]
-    intern_slices: Callable[[U32, int, U8, NDArray[Any], U64, U8, I64, I64, int, int], tuple[I32, int, int]]
-    slices_of: Callable[[NDArray[Any], I64], tuple[I64, I64]]
-    renumber: Callable[[I32, int], I64]
-
-
-PLAIN = TextKernels(
-    hash_words,
-    hash_slices,
-    fingerprint_slices,
-    equal_slices,
-    gather_slices,
-    mark_slices,
-    take_slices,
-    deal_slices,
-    find_codes,
-    place_codes,
-    intern_slices,
-    slices_of,
-    renumber,
-)

@@ -1,20 +1,26 @@
 """The text kernels compiled by numba: twins of `crescando.engine.kernels.texts`.
 
-Rules of the file: as in `crescando.engine.kernels.compiled`. What is only read
+Rules of the file: as in `crescando.engine.kernels`. What is only read
 may be read-only, as arrays that came over the wire are.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
 from numba import njit, types
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.borders_compiled import begin_of, length_of, note_text, prefetch_border
-from crescando.engine.kernels.texts import I32, I64, U8, U32, U64, Mask, TextKernels
+from crescando.engine.kernels.base import I32, I64, U8, U32, U64, Mask
+from crescando.engine.kernels.borders_compiled import (
+    OFFSET_TYPES,
+    begin_of,
+    length_of,
+    note_text,
+    prefetch_border,
+)
+from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import (
     WIDE,
     copy_half,
@@ -38,25 +44,12 @@ _AROUND = 16
 _TOGETHER = 64
 """So many texts are looked up at once: each waits three times for memory, and all of them together."""
 
-_OFFSETS = types.uint32, types.int64, types.uint8
-"""Both forms of a pool's."""
 
 _LOWER = np.uint64(0xFFFF_FFFF)
 _ONE = np.uint64(1)
 
 
-def readable(kind: Any) -> Any:
-    """Give the type of arrays that are only read."""
-    return types.Array(kind, 1, "C", readonly=True)
-
-
 _BYTES, _INTS, _WORDS = readable(types.uint8), readable(types.int64), readable(types.uint64)
-
-
-def compiled(*signatures: Any) -> Callable[[Callable[..., Any]], Any]:
-    """Compile a function for some types of arguments."""
-    some: Sequence[Any] = list(signatures)
-    return njit(some, cache=True, nogil=True, boundscheck=False, error_model="numpy")
 
 
 def _take_signature(offsets: Any) -> Any:
@@ -200,7 +193,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
     return copied[:total]
 
 
-@compiled(*map(_take_signature, _OFFSETS))
+@compiled(*map(_take_signature, OFFSET_TYPES))
 def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
     """Copy some slices of a list; see `texts.take_slices`."""
     borders = np.empty(places.size + 1, np.int64)
@@ -326,7 +319,7 @@ def _find_signature(offsets: Any) -> Any:
     )
 
 
-@compiled(*map(_find_signature, _OFFSETS))
+@compiled(*map(_find_signature, OFFSET_TYPES))
 def find_codes(
     table: U32,
     bits: int,
@@ -401,7 +394,7 @@ def _intern_signature(offsets: Any) -> Any:
     )
 
 
-@compiled(*map(_intern_signature, _OFFSETS))
+@compiled(*map(_intern_signature, OFFSET_TYPES))
 def intern_slices(
     table: U32,
     bits: int,
@@ -449,21 +442,6 @@ def intern_slices(
     return codes, n_texts, np.int64(hashes.size)
 
 
-def _slices_signature(offsets: Any) -> Any:
-    result: Any = types.UniTuple  # numba has no types for it.
-    return result(types.int64[::1], 2)(readable(offsets), _INTS)
-
-
-@compiled(*map(_slices_signature, _OFFSETS))
-def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
-    """Give where some texts lie; see `borders.slices_of`."""
-    starts, lengths = np.empty(codes.size, np.int64), np.empty(codes.size, np.int64)
-    for i in range(codes.size):
-        starts[i] = begin_of(offsets, codes[i])
-        lengths[i] = length_of(offsets, codes[i])
-    return starts, lengths
-
-
 @compiled(types.int64[::1](types.int32[::1], types.int64))
 def renumber(codes: I32, n_texts: int) -> I64:
     """Number the used texts without gaps; see `texts.renumber`."""
@@ -483,20 +461,3 @@ def renumber(codes: I32, n_texts: int) -> I64:
         for row in range(codes.size):
             codes[row] = index[codes[row]]
     return used
-
-
-COMPILED = TextKernels(
-    hash_words,
-    hash_slices,
-    fingerprint_slices,
-    equal_slices,
-    gather_slices,
-    mark_slices,
-    take_slices,
-    deal_slices,
-    find_codes,
-    place_codes,
-    intern_slices,
-    slices_of,
-    renumber,
-)

@@ -25,6 +25,7 @@ from crescando.engine.columns.derived_positions import Placing
 from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.scaled import to_floats
 from crescando.engine.columns.string_heap import Texts
+from crescando.engine.kernels.texts import hash_slices, hash_words
 from crescando.engine.statement.partitioner import load_partitioner
 from crescando.engine.statement.shape import Column, Scalar
 from crescando.errors import SpecError
@@ -195,12 +196,12 @@ def _seed(salt: int) -> np.uint64:
 
 
 def _hash_words(words: U64, salt: int) -> U64:
-    return kernels.active().texts.hash_words(words, _seed(salt))
+    return kernels.selected(hash_words)(words, _seed(salt))
 
 
 def hash_list(texts: Texts, salt: int) -> U64:
     """Hash the bytes of texts in words of eight, zero padded, with the length mixed in first."""
-    return kernels.active().texts.hash_slices(texts.heap, texts.starts, texts.lengths, _seed(salt))
+    return kernels.selected(hash_slices)(texts.heap, texts.starts, texts.lengths, _seed(salt))
 
 
 def _string_positions(partition: HashPartition | RangePartition, column: Column) -> U64:

@@ -20,6 +20,7 @@ from crescando.engine.columns.dtypes import PHYSICAL
 from crescando.engine.columns.encoded import Lane, Packed
 from crescando.engine.columns.frame_of_reference import Narrowed
 from crescando.engine.columns.sort_keys import I64, Mask
+from crescando.engine.kernels.texts import renumber
 from crescando.engine.statement.shape import Column
 from crescando.engine.storage.segment import Stored
 from crescando.engine.storage.segment_set import Holding
@@ -153,5 +154,5 @@ def _texts(codes: NDArray[np.int32], valid: Mask | None, pool: Pool) -> Column:
     n_texts = len(pool)
     if 4 * n_texts <= len(codes) and pool.text_bytes - 4 * n_texts <= 2 * len(codes):
         return Column(kind, codes, valid, pool.texts)
-    used = kernels.active().texts.renumber(codes, n_texts)
+    used = kernels.selected(renumber)(codes, n_texts)
     return Column(kind, codes, valid, pool.texts if len(used) == n_texts else pool.take(used))

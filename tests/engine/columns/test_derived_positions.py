@@ -108,7 +108,7 @@ def test_positions_of_texts_are_kept(kind: DataType) -> None:
 def test_both_kernels_hash_words_alike() -> None:
     words = np.random.default_rng(1).integers(0, 1 << 63, 500).astype(np.uint64)
     words[:2] = 0, (1 << 64) - 1
-    compiled = compiled_module().KERNELS.texts
+    compiled = compiled_module(plain)
     for seed in (np.uint64(0), np.uint64((1 << 64) - 1)):
         assert plain.hash_words(words, seed).tolist() == compiled.hash_words(words, seed).tolist()
     assert compiled.hash_words(words[:0], np.uint64(1)).tolist() == []

@@ -160,7 +160,7 @@ def test_hashes_never_change() -> None:
 
 
 def test_both_sets_of_kernels_agree() -> None:
-    compiled = compiled_module().KERNELS.texts
+    compiled = compiled_module(plain)
 
     rng = random.Random(5)
     items = [bytes(rng.choice(b"ab\0\xff") for _ in range(rng.randrange(30))) for _ in range(500)]
@@ -168,11 +168,11 @@ def test_both_sets_of_kernels_agree() -> None:
     heap, starts, lengths = texts.heap, texts.starts, texts.lengths
     other = np.array(rng.sample(range(500), 500))
     pairs = (heap, starts, lengths, heap, starts[other], lengths[other])
-    assert np.array_equal(compiled.equal_slices(*pairs), plain.PLAIN.equal_slices(*pairs))
+    assert np.array_equal(compiled.equal_slices(*pairs), plain.equal_slices(*pairs))
     expected = plain.compare_slices(*pairs)
     assert expected.tolist() == [(a > items[b]) - (a < items[b]) for a, b in zip(items, other, strict=True)]
     some = np.where(other % 7 == 0, -1, other)
-    for made in (plain.PLAIN, compiled):
+    for made in (plain, compiled):
         assert made.gather_slices(heap, starts[other], lengths[other]).tobytes() == b"".join(
             items[place] for place in other
         )
@@ -188,9 +188,9 @@ def test_both_sets_of_kernels_agree() -> None:
                 copied, borders = made.deal_slices(heap, offsets, some, part, n_parts)
                 dealt = [taken[row] for row in np.argsort(part, kind="stable").tolist()]
                 assert Texts(copied, borders, True).to_list() == dealt
-    one, two = (made.hash_slices(heap, starts, lengths, np.uint64(9)) for made in (plain.PLAIN, compiled))
+    one, two = (made.hash_slices(heap, starts, lengths, np.uint64(9)) for made in (plain, compiled))
     assert np.array_equal(one, two)
-    one, two = (made.fingerprint_slices(heap, starts, lengths) for made in (plain.PLAIN, compiled))
+    one, two = (made.fingerprint_slices(heap, starts, lengths) for made in (plain, compiled))
     assert np.array_equal(one, two)
     assert len(set(one.tolist())) == len(set(items))
 
@@ -198,11 +198,11 @@ def test_both_sets_of_kernels_agree() -> None:
 @pytest.mark.parametrize("collides", [False, True])
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64, np.uint8])
 def test_both_sets_of_kernels_intern_alike(dtype: type, collides: bool) -> None:
-    compiled = compiled_module().KERNELS.texts
+    compiled = compiled_module(plain)
 
     rng = random.Random(8)
     few = np.uint64(0x3_0000_0003 if collides else 0xFFFF_FFFF_FFFF_FFFF)
-    sets = (plain.PLAIN, compiled)
+    sets = (plain, compiled)
     seen = [b"", b"a"]
     held = Texts.of(seen)
     pools = []
@@ -241,10 +241,10 @@ def test_both_sets_of_kernels_intern_alike(dtype: type, collides: bool) -> None:
 
 @pytest.mark.parametrize(("n_texts", "n_codes"), [(1, 0), (1, 3), (50, 20), (50, 0), (20, 400), (300, 299)])
 def test_both_sets_of_kernels_number_texts_alike(n_texts: int, n_codes: int) -> None:
-    compiled = compiled_module().KERNELS.texts
+    compiled = compiled_module(plain)
 
     codes = np.random.default_rng(3).integers(0, n_texts, n_codes).astype(np.int32)
-    for made in (plain.PLAIN, compiled):
+    for made in (plain, compiled):
         renumbered = codes.copy()
         used = made.renumber(renumbered, n_texts)
         assert used.tolist() == sorted(set(codes.tolist()))
@@ -267,7 +267,7 @@ def test_texts_are_given_back_whatever_is_in_them(name: str, texts: list[str]) -
 
 
 def test_neighbours_are_gathered_as_one() -> None:
-    compiled = compiled_module().KERNELS.texts
+    compiled = compiled_module(plain)
 
     heap = np.arange(250, dtype=np.uint8)
     for lengths in ([0, 0], [250], [17, 0, 33, 200], [100, 100, 50, 0], [0, 240, 10]):
@@ -275,7 +275,7 @@ def test_neighbours_are_gathered_as_one() -> None:
         starts = np.cumsum(sizes) - sizes
         for order in (np.arange(len(sizes)), np.arange(len(sizes))[::-1], np.zeros(3, np.int64)):
             pieces = [heap[starts[i] : starts[i] + sizes[i]].tobytes() for i in order.tolist()]
-            for made in (plain.PLAIN, compiled):
+            for made in (plain, compiled):
                 assert made.gather_slices(heap, starts[order], sizes[order]).tobytes() == b"".join(pieces)
 
 
@@ -392,7 +392,7 @@ class TestBytes:
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64, np.uint8])
 @pytest.mark.parametrize("seed", range(6))
 def test_both_sets_of_kernels_find_the_same_places(seed: int, dtype: Any) -> None:
-    search_order = compiled_module().KERNELS.search_order
+    search_order = compiled_module(searching).search_order
 
     rng = random.Random(seed)
     letters = (b"ab", b"a\0", b"ab\0\xff")[seed % 3]

@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import kernels
 from crescando.engine.columns.encoded import Bits
+from crescando.engine.kernels import packing
 from crescando.engine.storage.segment import Block, Segment
 from crescando.schema import DataType
 from tests.engine.compiled import compiled_module, using
@@ -48,7 +48,7 @@ def test_both_kernels_take_bits_alike() -> None:
     rng = np.random.default_rng(2)
     packed = rng.integers(0, 256, 50).astype(np.uint8)
     rows = rng.integers(0, 400, 300)
-    found = [made.take_bits(packed, rows).tolist() for made in (kernels._PLAIN, compiled_module().KERNELS)]
+    found = [made.take_bits(packed, rows).tolist() for made in (packing, compiled_module(packing))]
     assert found[0] == found[1] == [bool(packed[row >> 3] >> (row & 7) & 1) for row in rows.tolist()]
 
 

@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from crescando.engine import kernels
 from crescando.engine.columns.sequential_codes import Counted
+from crescando.engine.kernels import counting
 from crescando.engine.kernels.coding import NO_MASK
 from crescando.engine.storage.export import extract
 from crescando.engine.storage.segment import Block, Segment
@@ -39,7 +39,7 @@ def _arrivals(rng: np.random.Generator, n: int, share: float, after: int) -> Any
 @pytest.mark.parametrize("seed", range(60))
 def test_both_kernels_count_alike(seed: int) -> None:
     rng = np.random.default_rng(seed)
-    sets = kernels._PLAIN.counts, compiled_module().KERNELS.counts
+    sets = counting, compiled_module(counting)
     held = [(np.full(20, seed, np.uint64), np.full(20, 7, np.int32)) for _ in sets]
     first, last = 0, 0
     for _ in range(6):

@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pytest
 
-from crescando.engine import kernels
 from crescando.engine.columns import dictionary
 from crescando.engine.columns.dictionary import Pool
 from crescando.engine.columns.string_heap import Texts
+from crescando.engine.kernels import borders
 from crescando.engine.kernels.borders import end_of, group_bytes, note_texts, slices_of
 from tests.engine.compiled import compiled_module, using
 
@@ -37,12 +37,12 @@ def test_borders_are_found_in_every_form(dtype: Any, most: int) -> None:
         assert end_of(offsets, first + 25) == starts[first + 25]
     codes = np.append(rng.permutation(300), np.arange(300))
 
-    for find in (slices_of, compiled_module().KERNELS.texts.slices_of):
+    for find in (slices_of, compiled_module(borders).slices_of):
         found, sizes = find(offsets, codes)
         assert found.tolist() == starts[codes].tolist()
         assert sizes.tolist() == lengths[codes].tolist()
     weights = []
-    for each in (kernels._PLAIN, compiled_module().KERNELS):
+    for each in (borders, compiled_module(borders)):
         weight = np.ones(600, np.int64)
         each.add_lengths(weight, offsets, np.where(codes % 3, codes, -1).astype(np.int32))
         weights.append(weight.tolist())

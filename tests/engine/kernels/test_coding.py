@@ -23,9 +23,9 @@ N = 300
 
 
 @pytest.fixture(params=["numpy", "numba"])
-def made(request: pytest.FixtureRequest) -> Iterator[coding.CodeKernels]:
+def kernel_set(request: pytest.FixtureRequest) -> Iterator[None]:
     with using(request.param):
-        yield kernels.active().codes
+        yield
 
 
 LISTS = [
@@ -47,16 +47,16 @@ LISTS = [
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64])
 @pytest.mark.parametrize(("offsets", "data", "found"), LISTS)
 def test_lists_are_examined(
-    offsets: list[int], data: bytes, found: int, dtype: type, made: coding.CodeKernels
+    offsets: list[int], data: bytes, found: int, dtype: type, kernel_set: None
 ) -> None:
     heap = np.frombuffer(data, np.uint8)
-    assert made.examine_list(heap, np.array(offsets, dtype)) == found
+    assert kernels.selected(coding.examine_list)(heap, np.array(offsets, dtype)) == found
 
 
-def test_offsets_that_end_below_zero_do_not_fit(made: coding.CodeKernels) -> None:
+def test_offsets_that_end_below_zero_do_not_fit(kernel_set: None) -> None:
     heap = np.frombuffer(b"abc", np.uint8)
-    assert made.examine_list(heap, np.array([0, -1, 3])) == coding.UNFIT
-    assert made.examine_list(heap, np.array([0, -(1 << 62), 3])) == coding.UNFIT
+    assert kernels.selected(coding.examine_list)(heap, np.array([0, -1, 3])) == coding.UNFIT
+    assert kernels.selected(coding.examine_list)(heap, np.array([0, -(1 << 62), 3])) == coding.UNFIT
 
 
 def draw(seed: int) -> tuple[Any, Any, int]:
@@ -73,22 +73,22 @@ def draw(seed: int) -> tuple[Any, Any, int]:
 
 
 @pytest.mark.parametrize("seed", range(40))
-def test_codes_are_looked_at_as_python_would(seed: int, made: coding.CodeKernels) -> None:
+def test_codes_are_looked_at_as_python_would(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
     present = [row for row in range(N) if not len(valid) or valid[row]]
-    assert made.are_within(codes, valid, n_texts)
-    used, is_in_order = made.used_texts(codes, valid, n_texts)
+    assert kernels.selected(coding.are_within)(codes, valid, n_texts)
+    used, is_in_order = kernels.selected(coding.used_texts)(codes, valid, n_texts)
     assert used.dtype == np.int64
     assert used.tolist() == sorted({int(codes[row]) for row in present})
     assert is_in_order == (not len(valid) and codes.tolist() == list(range(n_texts)))
     known = np.random.default_rng(seed).permutation(n_texts).astype(np.int32)
-    spread = made.spread_codes(known, codes, valid)
+    spread = kernels.selected(coding.spread_codes)(known, codes, valid)
     assert spread.dtype == np.int32
     assert spread.tolist() == [known[codes[row]] if row in set(present) else 0 for row in range(N)]
     for row, wrong in ((present[0], n_texts), (present[-1], -1)) if present else ():
         bad = codes.copy()
         bad[row] = wrong
-        assert not made.are_within(bad, valid, n_texts)
+        assert not kernels.selected(coding.are_within)(bad, valid, n_texts)
 
 
 ODD = [b"", b"\0", b"\0\0", b"a\0", b"\0a", b"1234567", b"12345678", b"12345678\0", b"123456789", b"x" * 40]
@@ -106,7 +106,7 @@ def numbered(items: list[bytes], valid: list[bool] | None) -> tuple[list[int], l
 
 @pytest.mark.parametrize("dtype", [np.uint32, np.int64])
 @pytest.mark.parametrize("seed", range(12))
-def test_texts_are_numbered_as_they_come(seed: int, dtype: type, made: coding.CodeKernels) -> None:
+def test_texts_are_numbered_as_they_come(seed: int, dtype: type, kernel_set: None) -> None:
     rng = np.random.default_rng(seed)
     n, n_distinct = int(rng.choice((0, 1, 9, 700))), int(rng.choice((1, 3, 60, 2_000)))
     # Such as differ in length only, in their last byte only, and in a byte amid two words.
@@ -117,7 +117,7 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, made: coding.Co
     for valid in (None, rng.random(n) < (0.0, 0.5, 1.0)[seed % 3]):
         texts = Texts.of(items) if items else Texts(np.zeros(0, np.uint8), np.zeros(1, np.uint32), True)
         mask = coding.NO_MASK if valid is None else valid
-        numbers, firsts = made.number_texts(texts.heap, texts.offsets.astype(dtype), mask)
+        numbers, firsts = kernels.selected(coding.number_texts)(texts.heap, texts.offsets.astype(dtype), mask)
         assert numbers.dtype == np.int32
         assert firsts.dtype == np.int64
         expected = numbered(items, None if valid is None else valid.tolist())
@@ -125,15 +125,15 @@ def test_texts_are_numbered_as_they_come(seed: int, dtype: type, made: coding.Co
 
 
 @pytest.mark.parametrize("n_distinct", [255, 256, 257, 5_000])
-def test_any_number_of_texts_is_numbered(n_distinct: int, made: coding.CodeKernels) -> None:
+def test_any_number_of_texts_is_numbered(n_distinct: int, kernel_set: None) -> None:
     items = [b"%x" % (i * 7919 % n_distinct) for i in range(2 * n_distinct)]
     texts = Texts.of(items)
-    numbers, firsts = made.number_texts(texts.heap, texts.offsets, coding.NO_MASK)
+    numbers, firsts = kernels.selected(coding.number_texts)(texts.heap, texts.offsets, coding.NO_MASK)
     assert (numbers.tolist(), firsts.tolist()) == numbered(items, None)
 
 
 @pytest.mark.parametrize("seed", range(24))
-def test_only_used_texts_enter_a_pool(seed: int, made: coding.CodeKernels) -> None:
+def test_only_used_texts_enter_a_pool(seed: int, kernel_set: None) -> None:
     codes, valid, n_texts = draw(seed)
     texts = Texts.of([f"text {i * i % 4_999}" for i in range(n_texts)])
     column = Column(DataType.STRING, codes, valid if len(valid) else None, texts)
@@ -151,7 +151,7 @@ def test_only_used_texts_enter_a_pool(seed: int, made: coding.CodeKernels) -> No
 
 
 def test_a_pool_expects_what_a_load_goes_on_to_bring(
-    made: coding.CodeKernels, monkeypatch: pytest.MonkeyPatch
+    kernel_set: None, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(incoming, "_ROWS_ALONE", 1)
     sizes: list[int] = []

@@ -10,19 +10,15 @@ import numpy as np
 import pytest
 
 from crescando.engine import kernels
-from crescando.engine.kernels import plain
-from crescando.engine.kernels.base import Kernels
-from crescando.engine.kernels.plain import FEW
-from crescando.engine.kernels.posting import post_direct as plain_postings
+from crescando.engine.kernels import borders, grouping, packing, posting, probing
+from crescando.engine.kernels.probing import FEW
 from crescando.engine.scan.match import index as index_module
 from crescando.engine.scan.match.composite import CompositeIndex
 from crescando.engine.scan.match.index import IntervalIndex, PointIndex
 from tests.engine.compiled import compiled_module, using
 from tests.scale import scaled
 
-compiled = compiled_module()
-
-TYPES = [np.dtype(name) for name in compiled.PHYSICAL]
+TYPES = [np.dtype(name) for name in compiled_module(probing).PHYSICAL]
 
 
 @pytest.fixture(params=["numpy", "numba"])
@@ -52,7 +48,7 @@ def _pairs(index: PointIndex | IntervalIndex, keys: Any) -> set[tuple[int, int]]
 
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("seed", range(4))
-def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: Kernels) -> None:
+def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: str) -> None:
     rng = np.random.default_rng(seed)
     keys = _keys(rng, dtype, (0, 1, 700, 9_000)[seed])
     constants = np.concatenate((_keys(rng, np.dtype(np.int64), 40), _keys(rng, dtype, 20).astype(np.int64)))
@@ -70,7 +66,7 @@ def test_points_are_found_exactly(dtype: np.dtype[Any], seed: int, active: Kerne
 
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("n", range(FEW + 3))
-def test_few_points_are_found_exactly(dtype: np.dtype[Any], n: int, active: Kernels) -> None:
+def test_few_points_are_found_exactly(dtype: np.dtype[Any], n: int, active: str) -> None:
     rng = np.random.default_rng(n)
     for n_rows in (0, 1, 15, 16, 17, 9_000):
         keys = _keys(rng, dtype, n_rows)
@@ -91,7 +87,7 @@ def test_few_points_are_found_exactly(dtype: np.dtype[Any], n: int, active: Kern
 
 @pytest.mark.parametrize("n", [FEW, 40, 900])
 @pytest.mark.parametrize("far", [1, 1 << 40])
-def test_constants_and_their_places_are_told(n: int, far: int, active: Kernels) -> None:
+def test_constants_and_their_places_are_told(n: int, far: int, active: str) -> None:
     rng = np.random.default_rng(n)
     keys, constants = (rng.integers(-n, n, size) * far for size in (500, n))
     index = PointIndex(constants, np.arange(n))
@@ -112,15 +108,15 @@ def _are_told_by_their_order(index: PointIndex, constants: Any, keys: Any, expec
 
 @pytest.mark.parametrize("dtype", TYPES, ids=str)
 @pytest.mark.parametrize("n", [0, 1, 2, 5])
-def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: Kernels) -> None:
+def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: str) -> None:
     rng = np.random.default_rng(n)
     bounds = np.iinfo(np.int64)
     for n_rows in (0, 1, 15, 16, 17, 9_000):
         keys = _keys(rng, dtype, n_rows)
         for low, high in ((-3, 5), (bounds.min, 0), (0, bounds.max), (bounds.min, bounds.max), (90, 90)):
             inside = [row for row, key in enumerate(keys.tolist()) if low <= key <= high]
-            assert active.find_between(keys, low, high).tolist() == inside
-            assert low == high or not len(active.find_between(keys, high, low))
+            assert kernels.selected(probing.find_between)(keys, low, high).tolist() == inside
+            assert low == high or not len(kernels.selected(probing.find_between)(keys, high, low))
             ends = np.array([[low, high], [-50, 60], [5, 5], [-9, 90], [0, bounds.max]])[:n]
             expected = {
                 (row, place)
@@ -136,7 +132,7 @@ def test_few_intervals_are_found_exactly(dtype: np.dtype[Any], n: int, active: K
 @pytest.mark.parametrize("seed", range(4))
 @pytest.mark.parametrize("cover", [8, 0], ids=["cut", "sorted"])
 def test_intervals_are_found_exactly(
-    dtype: np.dtype[Any], seed: int, cover: int, active: Kernels, monkeypatch: pytest.MonkeyPatch
+    dtype: np.dtype[Any], seed: int, cover: int, active: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("crescando.engine.scan.match.index._COVER_MAX", cover)
     monkeypatch.setattr("crescando.engine.scan.match.index._COVER_MIN", cover << 16)
@@ -157,7 +153,7 @@ def test_intervals_are_found_exactly(
 @pytest.mark.parametrize("seed", range(6))
 @pytest.mark.parametrize("has_range", [False, True])
 def test_several_columns_are_joined_as_one(
-    dtype: np.dtype[Any], seed: int, has_range: bool, active: Kernels
+    dtype: np.dtype[Any], seed: int, has_range: bool, active: str
 ) -> None:
     rng = np.random.default_rng(seed)
     n_rows, n = (0, 700, 3_000, 3_000, 900, 900)[seed], (3, 0, 40, 40, 40, 40)[seed]
@@ -190,7 +186,7 @@ def test_several_columns_are_joined_as_one(
 
 
 @pytest.mark.parametrize("far", [1, 1 << 40])
-def test_ranges_of_all_numbers_leave_nothing_out(far: int, active: Kernels) -> None:
+def test_ranges_of_all_numbers_leave_nothing_out(far: int, active: str) -> None:
     bounds = np.iinfo(np.int64)
     keys = [np.arange(6) % 2 * far, np.array([bounds.min, -7, -1, 0, 12, bounds.max])]
     low, high = np.array([0, far]), np.full(2, bounds.max)
@@ -202,9 +198,10 @@ def test_ranges_of_all_numbers_leave_nothing_out(far: int, active: Kernels) -> N
     assert sorted(pairs) == [(row, row % 2) for row in range(6)]
 
 
-def _same(name: str, *arguments: Any) -> None:
-    one: Callable[..., Any] = getattr(plain, name)
-    other = getattr(compiled, name)
+def _same(one: Callable[..., Any], *arguments: Any) -> None:
+    with using("numba"):
+        other = kernels.selected(one)
+    assert other is not one
     copies = [[a.copy() if isinstance(a, np.ndarray) else a for a in arguments] for _ in range(2)]
     left, right = one(*copies[0]), other(*copies[1])
     for mine, theirs in zip((left, *copies[0]), (right, *copies[1]), strict=True):
@@ -224,19 +221,19 @@ def _same(name: str, *arguments: Any) -> None:
 def test_folds_and_bounds_are_the_same(dtype: np.dtype[Any], seed: int) -> None:
     rng = np.random.default_rng(seed)
     keys = _keys(rng, dtype, 500)
-    _same("fold", rng.integers(0, 1 << 63, 500).astype(np.uint64), keys, int(rng.integers(0, 60)))
+    _same(probing.fold, rng.integers(0, 1 << 63, 500).astype(np.uint64), keys, int(rng.integers(0, 60)))
     rows, operations = rng.integers(0, 500, 800), rng.integers(0, 20, 800)
     low, high = _keys(rng, np.dtype(np.int64), 20), _keys(rng, np.dtype(np.int64), 20)
-    _same("within", keys, rows, operations, low, high)
+    _same(probing.within, keys, rows, operations, low, high)
     for wide in (np.int32, np.int64):
         into = rng.integers(-1, 1_000, 500).astype(wide)
         shift, size = int(rng.integers(0, 20)), int(rng.integers(1, 1 << 20))
-        _same("append_digit", into, keys, int(_keys(rng, dtype, 3)[-1]) >> shift, shift, size)
+        _same(probing.append_digit, into, keys, int(_keys(rng, dtype, 3)[-1]) >> shift, shift, size)
     counts = rng.integers(0, 4, 30)
     starts, n = np.cumsum(counts) - counts, int(counts.sum())
     found = np.sort(rng.integers(0, 500, 300)), rng.integers(0, 30, 300)
     ends = np.sort(np.stack((_keys(rng, np.dtype(np.int64), n), _keys(rng, np.dtype(np.int64), n))), axis=0)
-    _same("pair_within", *found, starts, counts, rng.permutation(n), keys, *ends)
+    _same(probing.pair_within, *found, starts, counts, rng.permutation(n), keys, *ends)
 
 
 @pytest.mark.parametrize("seed", range(5))
@@ -244,8 +241,10 @@ def test_postings_are_the_same_and_complete(seed: int) -> None:
     rng = np.random.default_rng(seed)
     n, spread, base = (0, 1, 50, 500, 500)[seed], (1, 64, 63, 40, 4_000)[seed], -20
     keys, operations = rng.integers(base, base + spread, n), rng.permutation(n)
-    expected = plain_postings(keys, operations, base, spread)
-    for one, other in zip(compiled.post_direct(keys, operations, base, spread), expected, strict=True):
+    expected = posting.post_direct(keys, operations, base, spread)
+    for one, other in zip(
+        compiled_module(posting).post_direct(keys, operations, base, spread), expected, strict=True
+    ):
         assert one.dtype == other.dtype
         assert np.array_equal(one, other)
     bits, heads, starts, counts, posted = expected
@@ -267,10 +266,10 @@ def test_pairs_and_groups_are_the_same(seed: int) -> None:
     counts = rng.integers(0, 5, 30)
     starts = np.cumsum(counts) - counts
     rows, places = np.arange(200), rng.integers(0, 30, 200)
-    _same("pair_up", rows, places, starts, counts, rng.permutation(int(counts.sum())))
+    _same(probing.pair_up, rows, places, starts, counts, rng.permutation(int(counts.sum())))
     for n_groups in (1, 50, 40_000):
-        _same("group_order", rng.integers(-1, n_groups, 300 * seed), n_groups)
-        _same("group_places", rng.integers(-1, n_groups, 300 * seed), n_groups)
+        _same(grouping.group_order, rng.integers(-1, n_groups, 300 * seed), n_groups)
+        _same(grouping.group_places, rng.integers(-1, n_groups, 300 * seed), n_groups)
 
 
 WIDTHS = [("uint8", "uint8"), ("int16", "int16"), ("int32", "int32"), ("int64", "int64")]
@@ -282,7 +281,7 @@ def test_values_are_scattered_alike(narrow: str, wide: str, seed: int) -> None:
     rng = np.random.default_rng(seed)
     n = 400 * seed
     data = _keys(rng, np.dtype(narrow), 700)
-    _same("scatter", np.zeros(n + 1, wide), rng.permutation(n + 1)[:n], data, rng.integers(0, 700, n))
+    _same(grouping.scatter, np.zeros(n + 1, wide), rng.permutation(n + 1)[:n], data, rng.integers(0, 700, n))
 
 
 @pytest.mark.parametrize("scale", [1, 1_000, 60_000_000])
@@ -293,9 +292,9 @@ def test_numbers_are_widened_alike(narrow: str, wide: str, scale: int) -> None:
     scale = scale if wide == "int64" else 1
     bounds = np.iinfo(wide)
     for base in (0, -7, int(bounds.min), int(bounds.max)):
-        _same("widen", numbers, base, scale, np.zeros(len(numbers), wide))
+        _same(packing.widen, numbers, base, scale, np.zeros(len(numbers), wide))
         values = np.zeros(len(numbers), wide)
-        plain.widen(numbers, base, scale, values)
+        packing.widen(numbers, base, scale, values)
         wrapped = (base + scale * int(numbers[3]) - bounds.min) % (1 << bounds.bits) + bounds.min
         assert int(values[3]) == wrapped
 
@@ -304,9 +303,9 @@ def test_numbers_are_widened_alike(narrow: str, wide: str, scale: int) -> None:
 @pytest.mark.parametrize("kind", ["int8", "int16", "int32", "int64"])
 def test_numbers_are_divided_alike(kind: str, divisor: int) -> None:
     numbers = _keys(np.random.default_rng(divisor), np.dtype(kind), 700)
-    _same("divide", numbers, divisor, np.zeros(700))
+    _same(packing.divide, numbers, divisor, np.zeros(700))
     values = np.zeros(700)
-    plain.divide(numbers, divisor, values)
+    packing.divide(numbers, divisor, values)
     assert values.tolist() == [float(int(number)) / divisor for number in numbers]
 
 
@@ -320,10 +319,10 @@ def test_numbers_of_a_few_bytes_are_widened_alike(wide: str, width: int, n: int)
     numbers[2:3] = [*[0] * (width - 1), 0x80]
     rows = rng.permutation(n)
     for base, scale in ((0, 1), (-7, 1), (1 << 20, 60_000_000)):
-        _same("widen_bytes", numbers, base, scale, np.zeros(n, wide))
-        _same("take_bytes", numbers, rows, base, scale, np.zeros(n, wide))
+        _same(packing.widen_bytes, numbers, base, scale, np.zeros(n, wide))
+        _same(packing.take_bytes, numbers, rows, base, scale, np.zeros(n, wide))
     values = np.zeros(n, np.int64)
-    plain.widen_bytes(numbers, 5, 2, values)
+    packing.widen_bytes(numbers, 5, 2, values)
     read = [int.from_bytes(number.tobytes(), "little", signed=True) for number in numbers]
     assert values.tolist() == [2 * number + 5 for number in read]
 
@@ -360,7 +359,7 @@ def test_numbers_are_packed_alike_into_so_many_bytes(wide: str, width: int, n: i
 def _is_packed(values: Any, valid: Any, base: int, scale: int, width: int, whole: Any, *, fits: bool) -> None:
     """Check that both kernels say whether values fit, and write those that do as they are read."""
     known = valid if len(valid) else np.ones(len(values), np.bool_)
-    for kernel_set in (kernels._PLAIN, compiled_module().KERNELS):
+    for kernel_set in (packing, compiled_module(packing)):
         packed = np.full((len(values), width), 0xAA, np.uint8)
         if whole is None:
             assert kernel_set.pack_bytes(values, valid, base, scale, packed) == fits
@@ -380,8 +379,8 @@ def test_codes_are_numbered_alike(n_codes: int, seed: int) -> None:
     codes = rng.integers(0, n_codes, 300 * seed, dtype=np.int32)
     if seed == 3:  # Hashes of neighbours in one place.
         codes[::2] = (np.arange(len(codes[::2])) * 17 % n_codes).astype(np.int32)
-    _same("number_codes", codes, n_codes)
-    used, numbers = plain.number_codes(codes, n_codes)
+    _same(grouping.number_codes, codes, n_codes)
+    used, numbers = grouping.number_codes(codes, n_codes)
     assert np.array_equal(used[numbers], codes)
     assert used.tolist() == list(dict.fromkeys(codes.tolist()))
 
@@ -392,7 +391,7 @@ def test_lengths_are_added_alike(dtype: type, seed: int) -> None:
     rng = np.random.default_rng(seed)
     offsets = np.append(0, np.cumsum(rng.integers(0, 50, 30))).astype(dtype)
     codes = rng.integers(-1, 30, 200 * seed, dtype=np.int32)
-    _same("add_lengths", rng.integers(0, 9, len(codes)), offsets, codes)
+    _same(borders.add_lengths, rng.integers(0, 9, len(codes)), offsets, codes)
 
 
 def test_a_broad_interval_comes_in_pieces(monkeypatch: pytest.MonkeyPatch) -> None:

@@ -156,7 +156,7 @@ class BatchMatcher:
     def _is_large(self, group: Group) -> bool:
         n, plan = group.constants.n, group.plan
         return n >= LARGE_GROUP or (
-            n >= COMPOSITE_GROUP // (2 if kernels.active().name == "numpy" else 1)
+            n >= COMPOSITE_GROUP // (2 if kernels.active() == "numpy" else 1)
             and bool(plan.composites)
             and all(self._sample.share(each) > INDEX_SHARE_MAX for each in plan.comparisons if each.is_point)
         )

@@ -11,7 +11,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, Mask
-from crescando.engine.kernels.plain import U64
+from crescando.engine.kernels.base import U64
 from crescando.engine.kernels.query_sets import list_rows
 from crescando.engine.scan.match.index import cut
 from crescando.engine.scan.match.matcher import Matched

@@ -19,6 +19,7 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, Mask, expand
+from crescando.engine.kernels.probing import append_digit, fold, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
@@ -67,15 +68,15 @@ class CompositeIndex:
 
     def _numbers(self, keys: Sequence[NDArray[Any]], shifts: Sequence[int]) -> NDArray[Any]:
         """Give one number for the keys of each row."""
-        active, n = kernels.active(), len(keys[0])
+        n = len(keys[0])
         if not self._is_exact:
             mixed = np.zeros(n, np.uint64)
             for some, shift in zip(keys, shifts, strict=True):
-                active.fold(mixed, some, shift)
+                kernels.selected(fold)(mixed, some, shift)
             return mixed.view(np.int64)
         into = np.zeros(n, np.int32 if prod(self._sizes) <= _NARROW_MAX else np.int64)
         for digit in zip(keys, self._bases, shifts, self._sizes, strict=True):
-            active.append_digit(into, *digit)
+            kernels.selected(append_digit)(into, *digit)
         return into
 
     def probe(self, keys: Sequence[NDArray[Any]]) -> Iterator[Pairs]:
@@ -101,11 +102,10 @@ class CompositeIndex:
         self, pairs: Iterator[Pairs], keys: Sequence[NDArray[Any]], unproven: Sequence[int]
     ) -> Iterator[Pairs]:
         """Drop what only looks alike."""
-        within = kernels.active().within
         for rows, operations in pairs:
             inside: Mask = np.ones(len(rows), np.bool_)
             for part in unproven:
-                inside &= within(keys[part], rows, operations, *self._bounds[part])
+                inside &= kernels.selected(within)(keys[part], rows, operations, *self._bounds[part])
             kept = inside.nonzero()[0]
             yield rows[kept], operations[kept]
 

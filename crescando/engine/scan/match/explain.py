@@ -33,7 +33,7 @@ def explain(
 ) -> Explained:
     """Return the plan of one operation, following the routing of `BatchMatcher`."""
     names = {column.id: column.name for column in table.schema.columns}
-    head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active().name
+    head, kernel_set = (plan.shape.kind.value, table.schema.name, table.n_rows), kernels.active()
     if plan.gives_rows:
         return Explained(*head, 0, (AccessPath("key lookup for each input row", "key", 1.0),), kernel_set)
     constants, sample = Constants([[parameters]]), Sample(table)
@@ -52,7 +52,8 @@ def explain(
         return float(satisfied(terms, Frame(sample, constants, None, 0, evaluator))[0].mean())
 
     paths = {path: AccessPath(_text(path, names), _kind(path), cost) for path, cost in matcher.costs()}
-    path, size, tester = matcher.path, matcher.block_rows, kernel_set
+    path, size = matcher.path, matcher.block_rows
+    tester: str = kernel_set
     only_comparisons = not plan.computed and len(plan.accesses) == len(plan.comparisons)
     if plan.fixes_key and (key := split_key(table, plan)):
         text = " and ".join(f"{names[column]} = ?" for column in table.key_ids)

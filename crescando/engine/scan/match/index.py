@@ -17,7 +17,18 @@ from numpy.typing import NDArray
 
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, expand
-from crescando.engine.kernels.plain import FEW, hash_keys
+from crescando.engine.kernels.posting import post_direct
+from crescando.engine.kernels.probing import (
+    FEW,
+    find_between,
+    find_direct,
+    find_few,
+    find_hashed,
+    find_intervals,
+    hash_keys,
+    pair_up,
+    pair_within,
+)
 
 PIECE_PAIRS = 1 << 18
 """Candidate pairs per piece: a few MB of temporaries, however broad a predicate is."""
@@ -49,6 +60,9 @@ _ONCE: I64 = np.ones(1, np.int64)
 U64 = NDArray[np.uint64]
 Pairs = tuple[I64, I64]
 """Rows (of the probed keys) and operations, as parallel arrays."""
+
+_FEW_INTERVALS = {"numpy": 4, "numba": 1}
+"""Per kernel set, the most intervals that are faster to test one by one than to look up (measured)."""
 
 
 class Index(Protocol):
@@ -87,9 +101,8 @@ def _pairs(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) ->
     """Pair found rows with the operations of their constants, in pieces."""
     if len(rows) == 0:
         return
-    pair_up = kernels.active().pair_up
     for start, stop in cut(counts[places]):
-        yield pair_up(rows[start:stop], places[start:stop], starts, counts, operations)
+        yield kernels.selected(pair_up)(rows[start:stop], places[start:stop], starts, counts, operations)
 
 
 def _sorted(keys: I64) -> tuple[I64, I64]:
@@ -129,7 +142,7 @@ class PointIndex:
         self._is_direct = n > FEW and spread <= min(max(_SPREAD_PER_CONSTANT * n, 1 << 16), _SPREAD_MAX)
         self._heads: NDArray[Any]
         if self._is_direct:
-            posted = kernels.active().post_direct(keys, operations, self._base, spread)
+            posted = kernels.selected(post_direct)(keys, operations, self._base, spread)
             self._bits, self._heads, self._starts, self._counts, self._operations = posted
         else:
             self._sort(keys, operations)
@@ -187,18 +200,18 @@ class PointIndex:
     def pairs(self, rows: I64, places: I64) -> Iterator[Pairs]:
         """Give the pairs of rows whose constants' places are known."""
         if 0 < len(rows) * self._most <= PIECE_PAIRS:
-            pair_up = kernels.active().pair_up
-            return iter((pair_up(rows, places, self._starts, self._counts, self._operations),))
+            return iter(
+                (kernels.selected(pair_up)(rows, places, self._starts, self._counts, self._operations),)
+            )
         return _pairs(rows, places, self._starts, self._counts, self._operations)
 
     def _find(self, keys: NDArray[Any]) -> tuple[I64, I64]:
         """Give the rows whose key is a constant, and the constant's place."""
-        active = kernels.active()
         if self._is_direct:
-            return active.find_direct(keys, self._base, self._bits, self._heads)
+            return kernels.selected(find_direct)(keys, self._base, self._bits, self._heads)
         if len(self._keys) <= FEW:
-            return active.find_few(keys, self._keys)
-        return active.find_hashed(keys, self._shift, self._bits, self._heads, self._keys)
+            return kernels.selected(find_few)(keys, self._keys)
+        return kernels.selected(find_hashed)(keys, self._shift, self._bits, self._heads, self._keys)
 
 
 class RangedPointIndex(PointIndex):
@@ -223,11 +236,10 @@ class RangedPointIndex(PointIndex):
         rows, places = self._find(keys)
         if len(rows) == 0:
             return
-        pair_within = kernels.active().pair_within
         constants = self._starts, self._counts, self._operations
         for start, stop in cut(self._counts[places]):
             some = rows[start:stop], places[start:stop]
-            yield pair_within(*some, *constants, second, self._low, self._high)
+            yield kernels.selected(pair_within)(*some, *constants, second, self._low, self._high)
 
 
 class IntervalIndex:
@@ -247,7 +259,7 @@ class IntervalIndex:
         self._low = low
         self._high = high
         self._operations = operations
-        self._are_few = len(low) <= kernels.active().intervals_alone
+        self._are_few = len(low) <= _FEW_INTERVALS[kernels.active()]
         if self._are_few:
             return
         self._borders = np.unique(np.concatenate((low, high[high < KEY_MAX] + 1)))
@@ -290,7 +302,7 @@ class IntervalIndex:
         """Give the pairs whose key lies in an interval."""
         if self._are_few:
             return self._compare(keys)
-        rows, places = kernels.active().find_intervals(
+        rows, places = kernels.selected(find_intervals)(
             keys, self._base, self._shift, self._bits, self._heads, self._borders, self._counts
         )
         if self._is_cut:
@@ -300,7 +312,7 @@ class IntervalIndex:
     def _compare(self, keys: NDArray[Any]) -> Iterator[Pairs]:
         """Test the intervals one by one."""
         for low, high, operation in zip(self._low, self._high, self._operations, strict=True):
-            rows = kernels.active().find_between(keys, int(low), int(high))
+            rows = kernels.selected(find_between)(keys, int(low), int(high))
             for start in range(0, len(rows), PIECE_PAIRS):
                 some = rows[start : start + PIECE_PAIRS]
                 yield some, np.full(len(some), operation)

@@ -24,6 +24,7 @@ from crescando.engine.expressions.frame import Frame, Selection, Source
 from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.strings import literal_heads
 from crescando.engine.expressions.values import Errors
+from crescando.engine.kernels.grouping import group_order
 from crescando.engine.plan import Access, Composite, Computed, Plan, n_nodes
 from crescando.engine.scan.match.computed import ComputedJoin, is_shared
 from crescando.engine.scan.match.index import PIECE_PAIRS
@@ -100,7 +101,7 @@ class Matched:
         if not np.count_nonzero(owners != owners[0]):
             yield int(owners[0]), local
             return
-        order, offsets = kernels.active().group_order(owners, n_owners)
+        order, offsets = kernels.selected(group_order)(owners, n_owners)
         bounds = offsets.tolist()
         for owner in (offsets[1:] > offsets[:-1]).nonzero()[0].tolist():
             yield owner, local.pick(order[bounds[owner] : bounds[owner + 1]])

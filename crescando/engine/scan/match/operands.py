@@ -18,9 +18,8 @@ from crescando.engine.expressions.fused import Evaluator
 from crescando.engine.expressions.patterns import Automata
 from crescando.engine.expressions.values import Value, both_valid
 from crescando.engine.kernels import reducing
+from crescando.engine.kernels.base import I32, I64, U32
 from crescando.engine.kernels.comparing import Encoded
-from crescando.engine.kernels.plain import I32, I64
-from crescando.engine.kernels.query_sets import U32
 from crescando.engine.scan.match.comparisons import decoded, encoded, encoded_value
 from crescando.engine.scan.match.domains import Domain
 from crescando.engine.statement.shape import Term

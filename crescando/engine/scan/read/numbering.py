@@ -7,7 +7,7 @@ import numpy as np
 from crescando.engine import kernels
 from crescando.engine.columns.sort_keys import I64, order_keys
 from crescando.engine.expressions.values import Value
-from crescando.engine.kernels.plain import I32
+from crescando.engine.kernels.base import I32
 from crescando.engine.kernels.query_sets import number_cells, number_keys
 
 CELLS_MAX = 1 << 23

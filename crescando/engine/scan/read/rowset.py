@@ -26,6 +26,7 @@ from crescando.engine.columns.frame_of_reference import Narrowed
 from crescando.engine.columns.sort_keys import I64, KEY_MAX, KEY_MIN, Mask
 from crescando.engine.expressions.values import Value, as_integers, concatenate, sort_keys
 from crescando.engine.kernels import reducing
+from crescando.engine.kernels.grouping import group_places, scatter
 from crescando.engine.parallel import IN_TURN, Workers, worth
 from crescando.engine.scan.read.paging import ANSWER_BYTES_MAX
 from crescando.engine.statement.shape import ColumnRef, Sort, Term
@@ -158,7 +159,7 @@ class AllRows:
             return np.zeros(n_places + 1, np.int64), []
         if len(self._pieces) > 1:
             self._unite()
-        at, offsets = kernels.active().group_places(place[self._operations()], n_places)
+        at, offsets = kernels.selected(group_places)(place[self._operations()], n_places)
         return offsets, self._gather(range(len(self._terms)), at, int(offsets[-1]), workers)
 
     def _gather(
@@ -247,7 +248,7 @@ class AllRows:
                 elif len(rows) < _KERNEL_ROWS or isinstance(lane, Packed):
                     room.data[places] = lane[rows]
                 else:
-                    kernels.active().scatter(as_integers(room.data), places, as_integers(lane), rows)
+                    kernels.selected(scatter)(as_integers(room.data), places, as_integers(lane), rows)
                 if room.valid is not None and column in segment.valid:
                     copy_bits(room.valid, places, segment.valid[column].packed, rows)
 
@@ -340,7 +341,7 @@ class TopRows(AllRows):
             return super().lay_out(place, n_places, workers)
         operations = self._operations()
         kept = self._first(operations)
-        places, offsets = kernels.active().group_places(place[operations[kept]], n_places)
+        places, offsets = kernels.selected(group_places)(place[operations[kept]], n_places)
         return offsets, self._outputs(range(len(self._terms)), kept, places, int(offsets[-1]))
 
     def _outputs(self, outputs: Sequence[int], kept: I64, places: I64, n_rows: int) -> list[Value]:

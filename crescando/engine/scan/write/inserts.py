@@ -29,7 +29,7 @@ from crescando.engine.expressions.values import (
     one_zero,
     raised,
 )
-from crescando.engine.kernels.coding import NO_MASK
+from crescando.engine.kernels.coding import NO_MASK, spread_codes, used_texts
 from crescando.engine.kernels.texts import mix
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.index import PointIndex
@@ -178,9 +178,9 @@ def own(column: Column, rows: I64 | slice, pool: Pool | None) -> Value:
         few = np.zeros(len(values), np.int32)
         few[slice(None) if valid is None else valid] = pool.intern_some(texts, places)[index]
         return Value(column.type, few, valid, None, pool)
-    made, mask = kernels.active().codes, NO_MASK if valid is None else np.ascontiguousarray(valid)
+    mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
     values = np.ascontiguousarray(values, np.int32)
-    used, is_in_order = made.used_texts(values, mask, len(texts))
+    used, is_in_order = kernels.selected(used_texts)(values, mask, len(texts))
     if is_in_order:
         return Value(column.type, pool.intern_texts(texts), valid, None, pool)
     if len(used) == len(texts):
@@ -188,7 +188,7 @@ def own(column: Column, rows: I64 | slice, pool: Pool | None) -> Value:
     else:
         codes = np.zeros(len(texts), np.int32)
         codes[used] = pool.intern_some(texts, used)
-    return Value(column.type, made.spread_codes(codes, values, mask), valid, None, pool)
+    return Value(column.type, kernels.selected(spread_codes)(codes, values, mask), valid, None, pool)
 
 
 def row_errors(table: Table, values: dict[int, Value], n_rows: int, missing: bool = False) -> Errors:

@@ -1,24 +1,15 @@
-"""The kernels compiled by numba: twins of `crescando.engine.kernels.plain`.
-
-Rules of the file: only numba's plainest subset, over a handful of types, given
-in full so that everything is compiled when the module is imported and never in
-the middle of a scan. All of it runs without the interpreter's lock. The
-compiled code is kept in `CACHE` if a composition root has named a folder.
-"""
+"""The numba versions of `crescando.engine.kernels.probing`."""
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
 from typing import Any
 
 import numpy as np
 from numba import njit
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.base import I32, I64, U64, Kernels, Mask
-from crescando.engine.kernels.borders_compiled import length_of
-from crescando.engine.kernels.coding_compiled import COMPILED as CODES
-from crescando.engine.kernels.counting_compiled import COMPILED as COUNTS
+from crescando.engine.kernels.base import I32, I64, U64, Mask
+from crescando.engine.kernels.jit import compiled
 from crescando.engine.kernels.lanes import (
     LANES,
     put_aside,
@@ -28,19 +19,8 @@ from crescando.engine.kernels.lanes import (
     test_few,
     test_hashed,
 )
-from crescando.engine.kernels.packing_compiled import (
-    divide,
-    pack,
-    pack_bytes,
-    take_bits,
-    take_bytes,
-    widen,
-    widen_bytes,
-)
-from crescando.engine.kernels.plain import FEW, GOLDEN, HASH_HIGH, HASH_LOW
-from crescando.engine.kernels.posting_compiled import place_of, post_direct
-from crescando.engine.kernels.searching_compiled import search_order
-from crescando.engine.kernels.texts_compiled import COMPILED as TEXTS
+from crescando.engine.kernels.posting_compiled import place_of
+from crescando.engine.kernels.probing import FEW, GOLDEN, HASH_HIGH, HASH_LOW
 from crescando.engine.kernels.unaligned import prefetch
 
 PHYSICAL = ("uint8", "uint16", "int8", "int16", "int32", "int64")
@@ -59,10 +39,6 @@ _AHEAD = 256
 """How many keys ahead of the test their load is begun (measured: from 64 to 1,024 do about as well)."""
 
 
-def _compile(signatures: Sequence[str]) -> Callable[[Callable[..., Any]], Any]:
-    return njit(list(signatures), cache=True, nogil=True, boundscheck=False, error_model="numpy")
-
-
 def _each(result: str, arguments: str) -> list[str]:
     """Write a signature for every physical type in the place of ``K``."""
     return [f"{result}({arguments.replace('K', kind)})" for kind in PHYSICAL]
@@ -71,7 +47,7 @@ def _each(result: str, arguments: str) -> list[str]:
 _PAIR = "UniTuple(int64[::1], 2)"
 
 
-@_compile(["int64[::1](int64[::1], int64, int64)"])
+@compiled("int64[::1](int64[::1], int64, int64)")
 def _with_room(array: I64, used: int, wanted: int) -> I64:
     """Give the array, or a copy with room for more numbers."""
     if used + wanted <= array.size:
@@ -103,9 +79,9 @@ def _look_ahead(keys: Any, at: Any) -> None:
         prefetch(keys, at + _AHEAD + LANES // 2)
 
 
-@_compile(_each(_PAIR, "K[::1], int64[::1]"))
+@compiled(*_each(_PAIR, "K[::1], int64[::1]"))
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
-    """Find a few constants, by comparing; see `plain.find_few`."""
+    """Find a few constants, by comparing; see `probing.find_few`."""
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
     # Those that no key of this type can be are left out, and the last one fills the places that are left.
@@ -151,9 +127,9 @@ def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
     return rows[:found].copy(), places[:found].copy()
 
 
-@_compile(_each("int64[::1]", "K[::1], int64, int64"))
+@compiled(*_each("int64[::1]", "K[::1], int64, int64"))
 def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
-    """Find the keys in an interval; see `plain.find_between`."""
+    """Find the keys in an interval; see `probing.find_between`."""
     rows = np.empty(_CHUNK, np.int64)
     if low > high:
         return rows[:0].copy()
@@ -181,9 +157,9 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     return rows[:found].copy()
 
 
-@_compile(_each(_PAIR, "K[::1], int64, uint64[::1], int32[::1]"))
+@compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int32[::1]"))
 def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I64, I64]:
-    """Find constants that lie close together, by offset; see `plain.find_direct`."""
+    """Find constants that lie close together, by offset; see `probing.find_direct`."""
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
     chunk = np.empty(_CHUNK + LANES, np.int32)
@@ -211,9 +187,9 @@ def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I
     return rows[:found].copy(), places[:found].copy()
 
 
-@_compile(_each(_PAIR, "K[::1], int64, uint64[::1], int64[::1], int64[::1]"))
+@compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int64[::1], int64[::1]"))
 def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants: I64) -> tuple[I64, I64]:
-    """Find constants that lie anywhere, by hash; see `plain.find_hashed`."""
+    """Find constants that lie anywhere, by hash; see `probing.find_hashed`."""
     right = np.uint64(shift)
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
@@ -245,11 +221,11 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
     return rows[:found].copy(), places[:found].copy()
 
 
-@_compile(_each(_PAIR, "K[::1], int64, int64, uint64[::1], int64[::1], int64[::1], int64[::1]"))
+@compiled(*_each(_PAIR, "K[::1], int64, int64, uint64[::1], int64[::1], int64[::1], int64[::1]"))
 def find_intervals(
     keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
 ) -> tuple[I64, I64]:
-    """Find the elementary interval of each key; see `plain.find_intervals`."""
+    """Find the elementary interval of each key; see `probing.find_intervals`."""
     right = np.uint64(shift)
     last = np.uint64(64 * bits.size - 1)
     low = np.uint64(base)
@@ -289,17 +265,17 @@ def find_intervals(
     return rows[:found].copy(), places[:found].copy()
 
 
-@_compile(_each("void", "uint64[::1], K[::1], int64"))
+@compiled(*_each("void", "uint64[::1], K[::1], int64"))
 def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
-    """Mix a column into the composite key of each row; see `plain.fold`."""
+    """Mix a column into the composite key of each row; see `probing.fold`."""
     for i in range(into.size):
         mixed = (into[i] ^ np.uint64(np.int64(keys[i]) >> shift)) * GOLDEN
         into[i] = mixed ^ (mixed >> _THIRTY_TWO)
 
 
-@_compile(_each("boolean[::1]", "K[::1], int64[::1], int64[::1], int64[::1], int64[::1]"))
+@compiled(*_each("boolean[::1]", "K[::1], int64[::1], int64[::1], int64[::1], int64[::1]"))
 def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) -> Mask:
-    """Say of pairs whether the row's key lies in the operation's interval; see `plain.within`."""
+    """Say of pairs whether the row's key lies in the operation's interval; see `probing.within`."""
     inside = np.empty(rows.size, np.bool_)
     for j in range(rows.size):
         key = np.int64(keys[rows[j]])
@@ -308,9 +284,9 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
     return inside
 
 
-@_compile([f"{_PAIR}(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1])"])
+@compiled(f"{_PAIR}(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1])")
 def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
-    """Pair each found row with the operations of its constant; see `plain.pair_up`."""
+    """Pair each found row with the operations of its constant; see `probing.pair_up`."""
     # What lies anywhere is loaded where nothing depends on it, so that waiting for memory overlaps.
     firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
     total = 0
@@ -329,9 +305,9 @@ def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -
     return paired, chosen
 
 
-@_compile([f"void({wide}[::1], {kind}[::1], int64, int64, int64)" for wide in _WIDE for kind in PHYSICAL])
+@compiled(*[f"void({wide}[::1], {kind}[::1], int64, int64, int64)" for wide in _WIDE for kind in PHYSICAL])
 def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, size: int) -> None:
-    """Append a column to the number of each row; see `plain.append_digit`."""
+    """Append a column to the number of each row; see `probing.append_digit`."""
     low, span = np.uint64(base), np.uint64(size)
     for i in range(into.size):
         digit = np.uint64(np.int64(keys[i]) >> shift) - low
@@ -340,8 +316,10 @@ def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, 
         into[i] = number * size + np.int64(digit) if is_inside else np.int64(-1)
 
 
-@_compile(
-    _each(_PAIR, "int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], K[::1], int64[::1], int64[::1]")
+@compiled(
+    *_each(
+        _PAIR, "int64[::1], int64[::1], int64[::1], int64[::1], int64[::1], K[::1], int64[::1], int64[::1]"
+    )
 )
 def pair_within(
     rows: I64,
@@ -353,7 +331,7 @@ def pair_within(
     low: I64,
     high: I64,
 ) -> tuple[I64, I64]:
-    """Pair rows with the operations in whose interval they lie; see `plain.pair_within`."""
+    """Pair rows with the operations in whose interval they lie; see `probing.pair_within`."""
     firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
     total = 0
     for j in range(places.size):
@@ -371,136 +349,3 @@ def pair_within(
             chosen[done] = operations[k]
             done += np.int64(low[k] <= key) & np.int64(key <= high[k])
     return paired[:done].copy(), chosen[:done].copy()
-
-
-@_compile([f"{_PAIR}(int64[::1], int64)"])
-def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Sort small numbers by counting; see `plain.group_order`."""
-    offsets = np.zeros(n_groups + 1, np.int64)
-    for i in range(groups.size):
-        if groups[i] >= 0:
-            offsets[groups[i] + 1] += 1
-    for g in range(n_groups):
-        offsets[g + 1] += offsets[g]
-    order = np.empty(offsets[n_groups], np.int64)
-    cursor = offsets[:-1].copy()
-    for i in range(groups.size):
-        group = groups[i]
-        if group >= 0:
-            order[cursor[group]] = i
-            cursor[group] += 1
-    return order, offsets
-
-
-@_compile([f"{_PAIR}(int64[::1], int64)"])
-def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Give where small numbers come when they are sorted; see `plain.group_places`."""
-    offsets = np.zeros(n_groups + 1, np.int64)
-    for i in range(groups.size):
-        if groups[i] >= 0:
-            offsets[groups[i] + 1] += 1
-    for g in range(n_groups):
-        offsets[g + 1] += offsets[g]
-    cursor = offsets.copy()
-    places = np.empty(groups.size, np.int64)
-    for i in range(groups.size):
-        group = groups[i] if groups[i] >= 0 else n_groups
-        places[i] = cursor[group]
-        cursor[group] += np.int64(group < n_groups)
-    return places, offsets
-
-
-_WIDER = (("uint8", "int32"), ("int16", "int32"))
-"""Codes are kept narrow and given wide."""
-
-
-@_compile(
-    [
-        f"void({wide}[::1], int64[::1], {narrow}[::1], int64[::1])"
-        for narrow, wide in (*((kind, kind) for kind in ("uint8", "int16", "int32", "int64")), *_WIDER)
-    ]
-)
-def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
-    """Copy some values to some places; see `plain.scatter`."""
-    for i in range(places.size):
-        into[places[i]] = data[rows[i]]
-
-
-@_compile(["UniTuple(int32[::1], 2)(int32[::1], int64)"])
-def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
-    """Number distinct codes; see `plain.number_codes`."""
-    width = np.int64(4)
-    while (np.int64(1) << width) < 2 * codes.size:
-        width += 1
-    size = np.int64(1) << width
-    numbers = np.empty(codes.size, np.int32)
-    used = np.empty(codes.size, np.int32)
-    count = np.int32(0)
-    if n_codes <= size:
-        known = np.full(n_codes, -1, np.int32)
-        for i in range(codes.size):
-            number = known[codes[i]]
-            if number < 0:
-                number = count
-                known[codes[i]] = number
-                used[count] = codes[i]
-                count += 1
-            numbers[i] = number
-    else:
-        # Of many codes few are used: a hash table is smaller than a list of all.
-        known = np.full(size, -1, np.int32)
-        right = np.uint64(64 - width)
-        for i in range(codes.size):
-            slot = np.int64((np.uint64(np.int64(codes[i])) * GOLDEN) >> right)
-            while known[slot] >= 0 and used[known[slot]] != codes[i]:
-                slot = (slot + 1) & (size - 1)
-            number = known[slot]
-            if number < 0:
-                number = count
-                known[slot] = number
-                used[count] = codes[i]
-                count += 1
-            numbers[i] = number
-    return used[:count].copy(), numbers
-
-
-@_compile([f"void(int64[::1], {offset}[::1], int32[::1])" for offset in ("uint32", "int64", "uint8")])
-def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
-    """Add what texts take; see `plain.add_lengths`."""
-    for i in range(codes.size):
-        code = np.int64(codes[i])
-        if code >= 0:
-            weight[i] += length_of(offsets, code)
-
-
-KERNELS = Kernels(
-    name="numba",
-    intervals_alone=1,
-    find_few=find_few,
-    find_between=find_between,
-    find_direct=find_direct,
-    find_hashed=find_hashed,
-    find_intervals=find_intervals,
-    fold=fold,
-    within=within,
-    pair_up=pair_up,
-    post_direct=post_direct,
-    append_digit=append_digit,
-    pair_within=pair_within,
-    group_order=group_order,
-    search_order=search_order,
-    group_places=group_places,
-    scatter=scatter,
-    divide=divide,
-    pack=pack,
-    pack_bytes=pack_bytes,
-    widen_bytes=widen_bytes,
-    take_bytes=take_bytes,
-    take_bits=take_bits,
-    widen=widen,
-    number_codes=number_codes,
-    add_lengths=add_lengths,
-    texts=TEXTS,
-    codes=CODES,
-    counts=COUNTS,
-)

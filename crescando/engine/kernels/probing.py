@@ -1,4 +1,4 @@
-"""The kernels in NumPy: they serve where nothing is compiled, and say what is right.
+"""Kernels that probe a predicate index with a column and pair the matching rows with operations.
 
 Rules of the file: keys are a column's integers as they lie in memory; what
 they are compared with is int64. Rows and places come out ascending by row, so
@@ -12,12 +12,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from crescando.engine.kernels.borders import slices_of
-
-I64 = NDArray[np.int64]
-I32 = NDArray[np.int32]
-U64 = NDArray[np.uint64]
-Mask = NDArray[np.bool_]
+from crescando.engine.kernels.base import I32, I64, U64, Mask, kernel
 
 GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 """2**64 divided by the golden ratio: multiplying by it spreads neighbours (Knuth, TAOCP 6.4)."""
@@ -53,6 +48,7 @@ FEW = 12
 """So many constants are compared with every key, which is faster than to look each key up (measured)."""
 
 
+@kernel
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
     """Find a few constants, by comparing.
 
@@ -74,6 +70,7 @@ def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
     return rows, places[rows].astype(np.int64)
 
 
+@kernel
 def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     """Give the rows, ascending, whose key lies in a closed interval.
 
@@ -86,6 +83,7 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     return ((wide >= low) & (wide <= high)).nonzero()[0]
 
 
+@kernel
 def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I64, I64]:
     """Find constants that lie close together, by offset.
 
@@ -114,6 +112,7 @@ def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I
     return rows, heads[word[rows]] + before.astype(np.int64)
 
 
+@kernel
 def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants: I64) -> tuple[I64, I64]:
     """Find constants that lie anywhere, by hash.
 
@@ -151,6 +150,7 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
     return rows[kept], found[kept]
 
 
+@kernel
 def find_intervals(
     keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
 ) -> tuple[I64, I64]:
@@ -185,6 +185,7 @@ def find_intervals(
     return rows[covered], places[covered]
 
 
+@kernel
 def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
     """Mix a column, without its last `shift` bits, into the composite key of each row.
 
@@ -201,6 +202,7 @@ def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
     np.bitwise_xor(into, into >> np.uint64(32), out=into)
 
 
+@kernel
 def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) -> Mask:
     """Say of pairs whether the row's key lies in the operation's closed interval.
 
@@ -219,6 +221,7 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
     return inside
 
 
+@kernel
 def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
     """Pair each found row with the operations of its constant.
 
@@ -240,6 +243,7 @@ def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -
     return np.repeat(rows, times), operations[runs]
 
 
+@kernel
 def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, size: int) -> None:
     """Append a column, without its last `shift` bits, to the number of each row as its last digit.
 
@@ -260,6 +264,7 @@ def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, 
     into[:] = np.where(inside, grown, into.dtype.type(-1))
 
 
+@kernel
 def pair_within(
     rows: I64,
     places: I64,
@@ -289,182 +294,3 @@ def pair_within(
     found = keys[paired].astype(np.int64, copy=False)
     kept = ((low[at] <= found) & (found <= high[at])).nonzero()[0]
     return paired[kept], operations[at[kept]]
-
-
-def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Sort numbers from 0 to before `n_groups`, keeping the order of equals.
-
-    Negative numbers are left out.
-
-    Returns
-    -------
-    order : ndarray of int64
-        Indices of the numbers, ascending by number.
-    offsets : ndarray of int64, shape (n_groups + 1,)
-        Where each number's run begins and ends.
-    """
-    # Sixteen-bit numbers sort by radix, in linear time.
-    order = np.argsort(groups.astype(np.int16) if n_groups < 1 << 15 else groups, kind="stable")
-    order = order[int(np.count_nonzero(groups < 0)) :]
-    offsets = np.zeros(n_groups + 1, np.int64)
-    np.cumsum(np.bincount(groups[order], minlength=n_groups), out=offsets[1:])
-    return order, offsets
-
-
-def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Give where each number comes when they are sorted as by `group_order`.
-
-    Returns
-    -------
-    places : ndarray of int64, shape (n,)
-        Behind all others for negative numbers.
-    offsets : ndarray of int64, shape (n_groups + 1,)
-        Where each number's run begins and ends.
-    """
-    order, offsets = group_order(groups, n_groups)
-    places = np.full(len(groups), len(order), np.int64)
-    places[order] = np.arange(len(order))
-    return places, offsets
-
-
-def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
-    """Copy some values to some places.
-
-    Parameters
-    ----------
-    into : ndarray
-        Integers at least as wide as those of `data`; changed in place.
-    places : ndarray of int64, shape (n,)
-        If one comes twice, the last value stays.
-    data : ndarray
-    rows : ndarray of int64, shape (n,)
-    """
-    into[places] = data[rows]
-
-
-def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> None:
-    """Give numbers divided by another one, each rounded once."""
-    np.copyto(into, numbers)
-    into /= divisor
-
-
-def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any]) -> bool:
-    """Write the numbers ``(value - base) / scale`` as narrower ones; gives whether all are whole and fit.
-
-    Parameters
-    ----------
-    values : ndarray of int32 or int64, shape (n,)
-    valid : ndarray of bool, shape (n,) or (0,)
-        Others may be anything and become 0; none of them says that all are valid.
-    base, scale : int
-    into : ndarray of int8, int16 or int32, shape (n,)
-        Holds anything if some do not fit.
-    """
-    numbers, fits = _scaled(values, valid, base, scale, 8 * into.itemsize)
-    np.copyto(into, numbers, casting="unsafe")
-    return fits
-
-
-def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[np.uint8]) -> bool:
-    """Do as `pack` does, for numbers of one to six bytes each.
-
-    Parameters
-    ----------
-    into : ndarray of uint8, shape (n, width)
-        The lower bytes of each, the lowest first.
-    """
-    numbers, fits = _scaled(values, valid, base, scale, 8 * into.shape[1])
-    into[:] = numbers.astype("<i8").view(np.uint8).reshape(-1, 8)[:, : into.shape[1]]
-    return fits
-
-
-def _scaled(values: NDArray[Any], valid: Mask, base: int, scale: int, n_bits: int) -> tuple[I64, bool]:
-    """Give numbers, and whether all are whole and have no more bits."""
-    wide = values.astype(np.int64)
-    if len(valid):
-        wide = np.where(valid, wide, np.int64(base))
-    numbers = whole = wide - np.int64(base)
-    if scale != 1:
-        # The nearest number is the only one that can be right, and whether it is right is looked at. One
-        # of six bytes is far below 2**52, so that what the quotient is rounded by is far below a half.
-        numbers = np.rint(whole / scale).astype(np.int64)
-    right = 64 - n_bits
-    return numbers, bool(
-        ((numbers << right >> right == numbers) & (numbers * np.int64(scale) == whole)).all()
-    )
-
-
-def widen_bytes(numbers: NDArray[np.uint8], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Do as `widen` does for numbers of some bytes each; shape (n, width)."""
-    n_rows, width = numbers.shape
-    words = np.zeros((n_rows, 8), np.uint8)
-    words[:, 8 - width :] = numbers
-    np.copyto(into, words.view("<i8").reshape(-1) >> (64 - 8 * width), casting="unsafe")
-    widen(into, base, scale, into)
-
-
-def take_bytes(numbers: NDArray[np.uint8], rows: I64, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Do as `widen_bytes` does for some rows."""
-    widen_bytes(numbers[rows], base, scale, into)
-
-
-def take_bits(packed: NDArray[np.uint8], rows: I64) -> Mask:
-    """Give some of the bits that lie in bytes, the first one lowest."""
-    bits: Mask = (packed[rows >> 3] >> (rows & 7).astype(np.uint8) & np.uint8(1)).view(np.bool_)
-    return bits
-
-
-def widen(numbers: NDArray[Any], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers as the values they stand for, ``base + scale * number``.
-
-    Parameters
-    ----------
-    numbers : ndarray of a signed integer type, shape (n,)
-    base, scale : int
-    into : ndarray of a wider one, shape (n,)
-        Written; sums wrap round as its numbers do.
-    """
-    np.copyto(into, numbers)
-    if scale != 1:
-        into *= into.dtype.type(scale)
-    into += into.dtype.type(base)
-
-
-def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
-    """Number distinct codes in the order in which they first come.
-
-    Parameters
-    ----------
-    codes : ndarray of int32, shape (n,)
-        From 0 to before `n_codes`.
-    n_codes : int
-
-    Returns
-    -------
-    used : ndarray of int32
-        The code of each number.
-    numbers : ndarray of int32, shape (n,)
-    """
-    # What is never written is never read: of many codes few pages are touched.
-    first = np.empty(n_codes, np.int32)
-    every = np.arange(len(codes), dtype=np.int32)
-    first[codes[::-1]] = every[::-1]
-    used = codes[first[codes] == every]
-    first[used] = every[: len(used)]
-    return used, first[codes]
-
-
-def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
-    """Add what texts take, in bytes.
-
-    Parameters
-    ----------
-    weight : ndarray of int64, shape (n,)
-        Changed in place.
-    offsets : ndarray
-        Of a pool; see `borders`.
-    codes : ndarray of int32, shape (n,)
-        Texts; below 0 for none.
-    """
-    _, lengths = slices_of(offsets, np.maximum(codes, 0).astype(np.int64))
-    weight += np.where(codes >= 0, lengths, 0)

@@ -1,0 +1,105 @@
+"""The numba versions of `crescando.engine.kernels.grouping`."""
+
+from __future__ import annotations
+
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from crescando.engine.kernels.base import I32, I64
+from crescando.engine.kernels.jit import compiled
+from crescando.engine.kernels.probing import GOLDEN
+
+_PAIR = "UniTuple(int64[::1], 2)"
+
+
+@compiled(f"{_PAIR}(int64[::1], int64)")
+def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
+    """Sort small numbers by counting; see `grouping.group_order`."""
+    offsets = np.zeros(n_groups + 1, np.int64)
+    for i in range(groups.size):
+        if groups[i] >= 0:
+            offsets[groups[i] + 1] += 1
+    for g in range(n_groups):
+        offsets[g + 1] += offsets[g]
+    order = np.empty(offsets[n_groups], np.int64)
+    cursor = offsets[:-1].copy()
+    for i in range(groups.size):
+        group = groups[i]
+        if group >= 0:
+            order[cursor[group]] = i
+            cursor[group] += 1
+    return order, offsets
+
+
+@compiled(f"{_PAIR}(int64[::1], int64)")
+def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
+    """Give where small numbers come when they are sorted; see `grouping.group_places`."""
+    offsets = np.zeros(n_groups + 1, np.int64)
+    for i in range(groups.size):
+        if groups[i] >= 0:
+            offsets[groups[i] + 1] += 1
+    for g in range(n_groups):
+        offsets[g + 1] += offsets[g]
+    cursor = offsets.copy()
+    places = np.empty(groups.size, np.int64)
+    for i in range(groups.size):
+        group = groups[i] if groups[i] >= 0 else n_groups
+        places[i] = cursor[group]
+        cursor[group] += np.int64(group < n_groups)
+    return places, offsets
+
+
+_WIDER = (("uint8", "int32"), ("int16", "int32"))
+"""Codes are kept narrow and given wide."""
+
+
+@compiled(
+    *[
+        f"void({wide}[::1], int64[::1], {narrow}[::1], int64[::1])"
+        for narrow, wide in (*((kind, kind) for kind in ("uint8", "int16", "int32", "int64")), *_WIDER)
+    ]
+)
+def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
+    """Copy some values to some places; see `grouping.scatter`."""
+    for i in range(places.size):
+        into[places[i]] = data[rows[i]]
+
+
+@compiled("UniTuple(int32[::1], 2)(int32[::1], int64)")
+def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
+    """Number distinct codes; see `grouping.number_codes`."""
+    width = np.int64(4)
+    while (np.int64(1) << width) < 2 * codes.size:
+        width += 1
+    size = np.int64(1) << width
+    numbers = np.empty(codes.size, np.int32)
+    used = np.empty(codes.size, np.int32)
+    count = np.int32(0)
+    if n_codes <= size:
+        known = np.full(n_codes, -1, np.int32)
+        for i in range(codes.size):
+            number = known[codes[i]]
+            if number < 0:
+                number = count
+                known[codes[i]] = number
+                used[count] = codes[i]
+                count += 1
+            numbers[i] = number
+    else:
+        # Of many codes few are used: a hash table is smaller than a list of all.
+        known = np.full(size, -1, np.int32)
+        right = np.uint64(64 - width)
+        for i in range(codes.size):
+            slot = np.int64((np.uint64(np.int64(codes[i])) * GOLDEN) >> right)
+            while known[slot] >= 0 and used[known[slot]] != codes[i]:
+                slot = (slot + 1) & (size - 1)
+            number = known[slot]
+            if number < 0:
+                number = count
+                known[slot] = number
+                used[count] = codes[i]
+                count += 1
+            numbers[i] = number
+    return used[:count].copy(), numbers
