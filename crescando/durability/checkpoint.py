@@ -56,7 +56,7 @@ def read_manifest(source: Source, folder: str) -> stored.Manifest:
 
 
 class CheckpointWriter:
-    """Writes one checkpoint piece by piece; `manifest` describes it, without files and loads."""
+    """Writes one checkpoint chunk by chunk; `manifest` describes it, without files and loads."""
 
     def __init__(self, disk: Disk, folder: str, manifest: stored.Manifest) -> None:
         self._disk = disk
@@ -69,7 +69,7 @@ class CheckpointWriter:
         self._writer: Any = None
 
     def add(self, piece: Piece) -> None:
-        """Add one piece as a row group."""
+        """Add one chunk as a row group."""
         if piece.records is not None:
             loads = (stored.OpenLoad(event_of(x.begin), x.position, x.sealed_at) for x in piece.records.loads)
             self._manifest = replace(self._manifest, loads=tuple(loads))
@@ -123,7 +123,7 @@ class CheckpointWriter:
 
 
 def load_records(loads: tuple[stored.OpenLoad, ...]) -> Piece:
-    """Return the piece that replaces an engine's record of loads; committed jobs are in the configuration."""
+    """Return the chunk that replaces an engine's record of loads; committed jobs are in the configuration."""
     records = LoadRecords(tuple(OpenLoad(begin_of(x.begin), x.position, x.sealed_at) for x in loads))
     return Piece(0, 0, np.zeros(0, np.uint64), (), records=records)
 

@@ -122,7 +122,7 @@ def locked(path: str | os.PathLike[str]) -> Iterator[LocalDisk]:
 class DataDirectory:
     """The generations on one disk.
 
-    To start: `begin`, `found` for each storage process, `prepare`, then `commit`. In a cluster, `start`
+    To start: `begin`, `recover` for each storage process, `prepare`, then `commit`. In a cluster, `start`
     identifies the attempt; a node that joins a running cluster only calls `commit`.
     """
 

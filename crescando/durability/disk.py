@@ -42,7 +42,7 @@ class Disk(Source, Protocol):
         ...
 
     def link(self, source: str, target: str) -> None:
-        """Give an immutable file a second name."""
+        """Make an immutable file available under a second name."""
         ...
 
     def move(self, source: str, target: str) -> None:

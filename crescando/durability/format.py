@@ -127,7 +127,7 @@ class Statement(Struct, frozen=True, array_like=True):
 
 
 class Write(Struct, frozen=True, array_like=True, tag=1, gc=False):
-    """One execution of a statement; `step` is its index in a transaction, or -1."""
+    """One execution of a statement; `step` is its index in a write batch or transaction, or -1."""
 
     position: int
     step: int

@@ -54,7 +54,7 @@ class DiskJournal:
     def found(
         self, config: StoreConfig, position: int, engine: Engine, same: tuple[str, stored.Manifest] | None
     ) -> None:
-        """Write the first checkpoint of a generation; `same` is a local checkpoint with the same rows."""
+        """Write a generation's first checkpoint, or link `reusable`, a local one with the same rows."""
         self._state, self._keeps, self._position = state_of(config), config.wanted(self._me), position
         if same is None:
             self._begin_checkpoint(engine, self._keeps)

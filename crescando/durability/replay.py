@@ -83,7 +83,7 @@ def _keyed(log: Stream) -> Iterator[tuple[tuple[int, int], Replayed | None]]:
 def batches(
     entries: Stream, tables: Mapping[int, TableSchema]
 ) -> Iterator[list[Operation | LoadStep] | stored.Change]:
-    """Yield what to execute together, and the configuration changes between; `tables` are as of the start."""
+    """Yield batches to execute, and the configuration changes between them, starting from `tables`."""
     batch: list[Operation | LoadStep] = []
     n_rows = n_bytes = 0
     is_complete = False
@@ -93,7 +93,7 @@ def batches(
             is_complete = n_rows >= BATCH_ROWS or n_bytes >= BATCH_BYTES
             continue
         is_write = isinstance(entry, Operation)
-        # The writes of a transaction share a position and must share a batch.
+        # The writes of a write batch or transaction share a position and must be executed together.
         if batch and (not is_write or (is_complete and entry.position != batch[-1].position)):
             yield batch
             batch, n_rows, n_bytes, is_complete = [], 0, 0, False
@@ -140,7 +140,7 @@ def _size(parameters: Iterable[Any]) -> int:
 
 
 def reclaiming(engine: Engine, steps: Iterable[T]) -> Iterator[T]:
-    """Yield steps, and between them free deleted rows and strings, as a process near its limit did."""
+    """Yield steps, and free deleted rows and strings between them, so that replay fits the memory limit."""
     if not isinstance(engine, Reclaiming):
         yield from steps
         return

@@ -33,7 +33,7 @@ def dump(me: ProcessId, engine: Engine, position: int, state: stored.State, held
 
 
 class Salvage(Recovery):
-    """The content of some results of `dump`. A range that none of them holds is empty."""
+    """Recovery from the directories that `dump` returned. A range that none of them holds is empty."""
 
     def __init__(self, sources: Sequence[Source]) -> None:
         super().__init__(sources, 0)

@@ -50,7 +50,7 @@ class Certifier:
     ) -> None:
         self.n_commits = self.n_aborts = 0
         self.held: Admitted[Any] | None = None
-        """The rest of a cycle that has paused; it begins with the commit at which it did."""
+        """The rest of a paused cycle, beginning with the commit that lacks votes."""
         self._me, self.vote_s = me, vote_s
         self._waiting, self._reporter, self._multicast = waiting, reporter, multicast
         self._last_position = -1

@@ -1,11 +1,14 @@
-"""The recent changes of one table in one storage process.
+"""The recent changes of one table in one storage process, from which change feeds are served.
+
+A *cut* is a feed's request for the changes after a log position. An event's *anchor* is the start of the key
+range that held its row. *Purging* drops events that a later one supersedes.
 
 Invariants:
 
 - The log has every change after `floor`, except that a purged event has a later one of the same key and
   anchor, which records its position (PE02).
-- Purging needs no agreement: a cut is answered at its own position, when the last event of each key is
-  the row's current state.
+- Purging needs no agreement: a cut is answered at its own position, when the last event of each key is the
+  row's current state.
 """
 
 from __future__ import annotations
@@ -26,7 +29,7 @@ CHUNK_BYTES, SMALL_CHUNKS = 1 << 16, 32
 """Chunks below this size are joined once there are this many."""
 
 _COLUMN_BYTES = 400
-"""The Python objects of one column of a chunk."""
+"""Approximate overhead of the Python objects for one column of a chunk."""
 
 Floors = list[tuple[KeyRange, int]]
 """Disjoint key ranges, each with the position after which its changes are complete."""

@@ -1,11 +1,14 @@
-"""The storage role: delivered operations into the engine, results out to clients.
+"""The state machine of a storage process: executes delivered operations and sends results to clients.
 
-Rules of the file: operations are executed as if in delivery order, a cycle at a
-time; what arrives during a cycle rides on the next (`admission`). The configuration is
-followed message by message, since it says which tables exist and who holds what. Confirmations
-are withheld while the queue is over its budget, and reads outside the order refused. How deliveries
-are read is in `arrivals`, what clients are told in `reporting`, what may be shown outside the
-order in `serving`, and what moves from process to process in `copies`.
+`Storage.flush` queues deliveries (`deliveries`), selects a cycle (`scheduler`) and hands it to the driver
+(`cycles`). `Storage.on_executed` passes the results to `reporting`. Reads that bypass the log are in
+`leased_reads`; range transfers, loads and pins are in `bulk`.
+
+Invariants:
+
+- Operations take effect as if executed in log order. One cycle runs at a time; later arrivals wait.
+- Configuration messages are applied one by one, because they determine the tables and their owners.
+- While the queue is over budget, confirmations are withheld and reads that bypass the log are refused.
 """
 
 from __future__ import annotations
@@ -75,16 +78,12 @@ LIGHT_OPERATIONS, LIGHT_BYTES, LIGHT_S = 64, 1 << 17, 0.02
 
 
 class Storage:
-    """One storage process's core.
+    """The core of one storage process.
 
     Parameters
     ----------
-    me : ProcessId
-    multicast : Multicast
     config : StoreConfig or None
-        The configuration before the first message; None for one that joins, on standby.
-    config_type : type of StoreConfig
-    limits : StorageLimits
+        The Config before the first message; None for a process that joins as a standby.
     journal : Journal, optional
         Makes the process durable. Its engine then already holds the tables of `config`.
     labels : mapping of str to str, optional
@@ -164,20 +163,20 @@ class Storage:
         self._restraint = Restraint(self.limits.backlog_s)
         self._serving = Serving(me, self.limits)
         self._called_off: dict[ProcessId, set[int]] = {}
-        """Reads that clients have called off since the last turn."""
+        """The reads that clients have cancelled in this turn."""
         self._cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
-        """What may be left out of the running cycle; its thread looks at it."""
+        """The reads that the running cycle may skip. The scan thread reads this attribute."""
         self.deferred = DeferredScans()
         self._out = Output()
 
     @property
     def config(self) -> StoreConfig:
-        """The configuration after everything delivered; see `Following`."""
+        """The Config after the last delivered message."""
         return self.following.config
 
     @property
     def tables(self) -> tuple[TableSchema, ...]:
-        """Every table there is, as far as this process knows."""
+        """The tables of the Config; none before this process has joined."""
         return self.config.tables if self.following.is_joined else ()
 
     @property
@@ -197,12 +196,12 @@ class Storage:
 
     @property
     def n_queued(self) -> int:
-        """How many operations wait for a cycle or a deferred scan."""
+        """The number of operations that wait for a cycle or a deferred scan."""
         return len(self.waiting) + self.deferred.n_reads
 
     @property
     def n_bytes_queued(self) -> int:
-        """What queued and executing work takes."""
+        """The memory of queued and executing operations."""
         held = self.certifier.held
         return (
             self.waiting.n_bytes + self._cycle_bytes + self.deferred.n_bytes + (held.n_bytes if held else 0)
@@ -247,7 +246,7 @@ class Storage:
             self.multicast.on_refused(peer, now_s)
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take a message of a router, a client, a super or another storage process."""
+        """Dispatch a message from a router, client, supervisor or other storage process."""
         match message:
             case Deliver():  # The most frequent by far.
                 self.multicast.on_message(peer, message, now_s)
@@ -278,7 +277,7 @@ class Storage:
             case AskCopies():
                 self.copies.ask(peer, message)
             case Ping():
-                # Pings keep the figures of an idle process current.
+                # Pings keep the memory measurement of an idle process current.
                 is_due = self.memory.is_stale or self._headroom is not None
                 self._must_measure |= is_due and self.memory.is_limited
                 self._out.send.append((peer, Pong(message.sent_s, self.memory.is_full)))
@@ -286,7 +285,7 @@ class Storage:
                 self.multicast.on_message(peer, message, now_s)
 
     def on_executed(self, result: Executed | Sliced, now_s: float) -> None:
-        """Take the end of a cycle or slice: keep what writes did, send each client its results."""
+        """Process the result of a cycle, or of a slice of a deferred scan, and report to the clients."""
         if isinstance(result, Sliced):
             self.deferred.on_sliced(result)
             self.memory.is_stale = True
@@ -340,7 +339,7 @@ class Storage:
         self.multicast.hold_confirms(self._is_over_budget or is_behind)
 
     def flush(self, now_s: float) -> Output:
-        """Queue what was delivered, start a cycle if none runs, and send."""
+        """End an event loop turn: queue deliveries, start a cycle if none runs, and return the output."""
         self._now_s = now_s
         self._is_late = self._is_busy and now_s - self._busy_since_s > self.limits.queue_s
         for event in self.multicast.take_events():
@@ -349,7 +348,7 @@ class Storage:
             elif isinstance(event, ReadsEvent):
                 self._take_reads(event)
             elif isinstance(event, ExpelledEvent):
-                # State that the others no longer wait for must not be served.
+                # An expelled process no longer receives writes, so it must stop serving.
                 self._out.stop = self.following.expel(event)
             elif isinstance(event, StableEvent):
                 self._out.stop = self._out.stop or self.following.settle(event)
@@ -380,7 +379,7 @@ class Storage:
         out, self._out = self._out, Output()
         out.reset += protocol.reset
         out.connect += protocol.connect
-        # Here and nowhere before: what was read in time may have waited since.
+        # Check the lease as late as possible: it may have expired since the rows were read.
         out.send = self._serving.screen([*out.send, *self.reporter.take_to_send()], now_s)
         if has_bulk:
             out.send += self.copies.take_to_send()
@@ -442,7 +441,7 @@ class Storage:
         self._out.connect += self.copies.take_to_connect(now_s)
 
     def _call_off(self, client: ProcessId, numbers: set[int]) -> None:
-        """Drop reads for whose answers nobody waits, wherever they are; writes happen."""
+        """Cancel reads, whether queued, running or waiting to be sent. Writes cannot be cancelled."""
         left = self.arrivals.call_off(client, numbers)
         self.reporter.call_off(client, numbers)
         if self._is_busy or self.deferred:
@@ -450,15 +449,15 @@ class Storage:
             self.deferred.cancel(names)
             self._cancelled |= names
 
-    # Into the engine.
+    # Queueing work for the engine.
 
     @property
     def _is_over_budget(self) -> bool:
-        """Whether the engine has more to do than may be promised, in bytes or in time."""
+        """Whether the queue is too large or the running cycle has taken too long."""
         return self._is_late or self.n_bytes_queued > self.limits.queue_bytes
 
     def _take_reads(self, event: ReadsEvent) -> None:
-        """Queue snapshot reads behind everything delivered, or refuse those of each client."""
+        """Queue snapshot reads after everything delivered, or refuse them."""
         lacks = "" if self._serving.lease.holds(self._now_s) else NO_LEASE
         for part in event.parts:
             refusal = event.refusal or lacks or ("its queue is over budget" if self._is_over_budget else "")
@@ -469,7 +468,7 @@ class Storage:
                 self.arrivals.take_reads(part, event.position)
 
     def _take_basic(self, now_s: float) -> None:
-        """Queue the basic reads that may run behind everything delivered."""
+        """Queue the basic reads that can run now, and send the refusals."""
         reached = self.multicast.delivered
         config = self.config if self.following.is_joined else None
         ready, refusals = self._serving.look(
@@ -480,7 +479,7 @@ class Storage:
             self.arrivals.take_reads(part, reached)
 
     def _apply(self, part: Delivery, index: int) -> None:
-        """Follow a configuration message, its own join among them."""
+        """Apply a configuration message, which may be this process's own join, and queue its effects."""
         body = decode_control(part.payload_of(index))
         if isinstance(body, Votes):
             self.certifier.on_votes(body)
@@ -504,7 +503,7 @@ class Storage:
         ledgers = self.reporter.ledgers
         for client in ledgers.present:
             if not self.config.is_member(client):
-                # Whoever left by itself waits for nothing any more.
+                # A client that left voluntarily will not ask for its outcomes.
                 ledgers.depart(client, self._now_s, may_return=client != message.sender)
         after = {table.id: table for table in self.tables}
         for table in sorted(before.keys() | after.keys()):
@@ -521,15 +520,15 @@ class Storage:
         return [order for order in orders if before.stores(self.me, order.load.table)]
 
     def _follow_loads(self, message: Message, orders: list[LoadOrder]) -> None:
-        """Take what a configuration message did to atomic loads."""
+        """Queue the load steps of a configuration message."""
         if self.staging.follow_orders(
             orders, message.sender, message.number, self.following.position, self.config
         ):
-            # Every owner tells of all that it owns: the message has no scope.
+            # The message has no scope, so every replica reports for all ranges that it owns.
             self.reporter.ledger(message.sender).scopes[message.number] = (FULL_RING,), True
 
     def _stage(self, chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope) -> None:
-        """Take the order of a chunk of an atomic load."""
+        """Pass the log entry of a load chunk to staging."""
         failed = self.staging.order(chunk, sender, number, at, scope)
         if failed is not None:
             self.reporter.refuse(sender, failed)
@@ -579,10 +578,10 @@ class Storage:
         makes, hands = ((), ()) if self.copies.is_idle else self.copies.take_work()
         return CopyWork(self._areas, makes, hands, self.limits.copy_s, self.limits.cycle_operations)
 
-    # Questions outside the order.
+    # Diagnostic requests, which bypass the log.
 
     def _on_explain(self, peer: ProcessId, message: Explain) -> None:
-        """Let the next cycle tell what the engine would do."""
+        """Queue an explain request for the next cycle, or refuse it."""
         fault = "too many explain requests are queued; retry later"
         if len(self._questions) < self.limits.replica_reads:
             fault = "the operation is malformed"
@@ -598,7 +597,7 @@ class Storage:
         self._out.send.append((peer, Explains(message.request, told)))
 
     def _tell(self, question: Question, explained: Explained) -> None:
-        """Answer a question, with what there is to say of cycles."""
+        """Send the engine's explanation, with the scheduler's statistics and estimates."""
         waiting, mean, cost = self.waiting, self._mean, self.waiting.costs.of(question.shape)
         told = Explanation(
             self.me,
@@ -613,7 +612,7 @@ class Storage:
         self._out.send.append((question.asker, Explains(question.request, told)))
 
     def _on_weigh(self, peer: ProcessId, message: Weigh) -> None:
-        """Let the next cycle weigh some ranges, unless that is too much to do at once."""
+        """Queue a request for the sizes of key ranges, or refuse it with an empty reply."""
         n_ranges = len(message.ranges) + sum(len(each.ranges) for each in self._weighings)
         if n_ranges <= RANGES_WEIGHED and all(low <= high for low, high in message.ranges):
             self._weighings.append(Weighing(peer, message.request, message.ranges))
@@ -630,7 +629,7 @@ class Storage:
         self._out.send.append((peer, Results(self.me, peer, self.executed, failed=(failed,))))
 
     def _replica_operation(self, peer: ProcessId, read: ReadReplica, at: int) -> Operation:
-        """Give the plain read that shows what this replica holds, behind all it executes now."""
+        """Build the read of this replica's own rows, which runs last in the cycle."""
         schemas = {table.id: table for table in self.tables}
         schema = schemas.get(read.table)
         columns = [] if schema is None else [schema.column_by_id(column) for column in read.columns]

@@ -1,8 +1,7 @@
-"""What a storage process gives its driver to do, and what comes back.
+"""One scan cycle: the work that the storage core hands to its driver (`Execution`) and the result.
 
-Rules of the file: a cycle's work is done by the driver, perhaps in a thread of its own, and
-touches nothing but the engine, and what `areas` keeps beside it. The driver brings its clock;
-nothing here has one.
+The driver may run a cycle in the scan thread. A cycle therefore touches only the engine and the state that
+belongs to that thread: transfers, pins, feeds and the journal. The driver supplies the clocks.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from crescando.types import ProcessId, Scope
 
 @dataclass(frozen=True, slots=True)
 class Question:
-    """Somebody asks what would be done with an operation."""
+    """A client's request to explain an operation."""
 
     asker: ProcessId
     request: int
@@ -37,39 +36,27 @@ class Question:
 
 @dataclass(frozen=True, slots=True)
 class Weighing:
-    """Somebody asks how much is held of some ranges."""
+    """A client's request for the estimated sizes of key ranges."""
 
     asker: ProcessId
     request: int
     ranges: Scope
 
     def answer(self, engine: Engine) -> Weighs:
-        """Ask the engine."""
         return Weighs(self.request, tuple(engine.weigh((each,)) for each in self.ranges))
 
 
 _NOT_MOVED, _NOT_PINNED = Moved(), PinsDone()
 
 COPY_SHARE = 0.5
-"""Copies, and reads of pins, may each take so much of the time that operations take beside them: who
-serves goes on serving."""
+"""The time allowed for transfers, and separately for reads of pins, relative to that of the cycle's
+operations.
+"""
 
 
 @dataclass(slots=True)
 class CopyWork:
-    """What a cycle is to do for copies, behind its operations.
-
-    Attributes
-    ----------
-    areas : Areas
-        Where the thread keeps what it has of them.
-    makes : tuple of Make
-    hands : tuple of Hand
-    target_s : float
-        How long it may take if there are no operations.
-    operations_max : int
-        As many as share one pass.
-    """
+    """A cycle's work on range transfers, done after its operations for at most `target_s`."""
 
     areas: Areas = field(default_factory=Areas)
     makes: tuple[Make, ...] = ()
@@ -80,16 +67,7 @@ class CopyWork:
     def run(
         self, engine: Engine, clock: Callable[[], float] | None, operations_s: float | None, *, weighs: bool
     ) -> Moved:
-        """Do it; called by the driver.
-
-        Parameters
-        ----------
-        engine : Engine
-        clock : callable or None
-        operations_s : float or None
-            How long the cycle's operations took; None if there were none.
-        weighs : bool
-        """
+        """Do the work. `operations_s` is the time that the cycle's operations took; None if it had none."""
         if not len(self.areas):
             return _NOT_MOVED
         allowed_s = self.target_s if operations_s is None else min(self.target_s, COPY_SHARE * operations_s)
@@ -99,17 +77,17 @@ class CopyWork:
 
 @dataclass(slots=True)
 class Execution:
-    """One cycle's work: runs of operations, and what changes the engine between them."""
+    """One cycle's work: lists of operations and the steps between them, up to log position `upto`."""
 
     steps: tuple[Sequence[Entry] | Barrier | TakePin | JournalStep | FeedStep, ...]
     upto: int
     cancelled: Cancelled | None = None
     questions: tuple[Question, ...] = ()
     weighs: bool = False
-    """Whether to tell what the engine holds afterwards."""
+    """Whether to measure the memory use afterwards."""
     weighings: tuple[Weighing, ...] = ()
     written_bytes: tuple[int, ...] = ()
-    """What the writes of each step take; of none, if it is not known."""
+    """The size of each step's writes; empty if unknown."""
     copies: CopyWork = field(default_factory=CopyWork)
     pins: PinWork = field(default_factory=PinWork)
     journal: Journal | None = None
@@ -129,16 +107,10 @@ class Execution:
         clock: Callable[[], float] | None = None,
         processor: Callable[[], float] | None = None,
     ) -> Executed:
-        """Do the work; called by the driver.
+        """Run the cycle; called by the driver.
 
-        Parameters
-        ----------
-        engine : Engine
-        clock : callable, optional
-            Gives seconds, so that the process learns how long its cycles take.
-        processor : callable, optional
-            Gives seconds of the calling thread's processor time, so that it learns what they cost;
-            `clock` if there is none.
+        `clock` returns wall time and `cpu_clock` the calling thread's CPU time, both in seconds. `cpu_clock`
+        defaults to `clock`.
         """
         # Looked up on the class, since the adapter of a plug-in forwards any attribute.
         if not (self.defers and hasattr(type(engine), "execute_or_defer")):
@@ -226,26 +198,18 @@ class Execution:
 
 @dataclass(slots=True)
 class Executed:
-    """What a cycle gave.
+    """The result of a cycle.
 
     Attributes
     ----------
-    results : tuple of Results
     upto : int
-        The position up to which it executed.
-    took_s : float
-        How long its operations took; 0 if the driver has no clock.
-    worked_s : float
-        What of it its thread computed, and did not wait for a core or the interpreter.
+        The log position up to which all writes are executed.
+    took_s, cpu_s : float
+        The wall time and CPU time of its operations; 0 if the driver has no clock.
     n_bytes : int
-        What the engine and incoming ranges hold, if that was to be told.
+        The memory of the engine, incoming transfers and change logs, if measured.
     pinned_bytes : int or None
-        What of it is there for pins only, if that was to be told.
-    told : tuple of (Question, Explained)
-    weighed : tuple of (ProcessId, Weighs)
-        What is to be answered to whom.
-    moved : Moved
-    pinned : PinsDone
+        The part that only pins retain; None if memory was not measured.
     deferred : sequence of DeferredScan
         The engine's scans, if the cycle may have added reads to them.
     """

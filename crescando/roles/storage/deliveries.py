@@ -1,8 +1,10 @@
-"""What is delivered to a storage process becomes operations that wait for a cycle.
+"""Decode the messages delivered to a storage process and queue them for a scan cycle.
 
-Rules of the file: everything waits in the order in which it came; what no honest client could
-have sent fails at its place, alone. Reads outside the order run where they came, and are numbered
-below 0 from here on, since their numbers are no messages'.
+Invariants:
+
+- Operations are queued in delivery order.
+- A malformed operation fails at its log position without affecting the others.
+- Reads that bypass the log get negated numbers, which cannot collide with those of logged messages.
 """
 
 from __future__ import annotations
@@ -49,32 +51,26 @@ LARGE_BYTES = 4096
 Stage = Callable[[ChunkOrder, ProcessId, int, int, Scope], None]
 
 MALFORMED = "the operation's payload is malformed"
-"""Why an operation fails that cannot be decoded, or is not what its header says."""
+"""The error for an operation that cannot be decoded or contradicts its header."""
 
 
 class Arrivals:
-    """Decodes deliveries and lets their operations wait.
+    """Decodes deliveries into the queue `waiting`.
 
     Parameters
     ----------
-    limits : StorageLimits
-    ledger : callable
-        Gives the ledger of a client.
+    outcome_cache : callable
+        Returns the outcome cache of a client.
     apply : callable
-        Takes the configuration message of a delivery at an index, at its place.
+        Applies the configuration message at an index of a delivery.
     fail : callable
-        Tells a client that an operation has failed.
+        Reports a failed operation to its client.
     stage : callable
-        Takes the order of a chunk of a load, its sender, number, position and scope.
+        Takes the log entry of a load chunk, with its sender, number, position and scope.
     transaction_refusal : callable, optional
-        Returns why a transaction on the given tables cannot run, or an empty string.
+        Returns why a write batch or transaction on the given tables cannot run, or an empty string.
     certify : callable, optional
-        Takes the certificate, steps and size of a serializable transaction's commit.
-
-    Attributes
-    ----------
-    waiting : Admission
-    shapes : Shapes
+        Takes the certificate, steps and size of a transaction's commit.
     """
 
     def __init__(
@@ -102,15 +98,15 @@ class Arrivals:
         self._transaction_refusal = transaction_refusal
 
     def take(self, part: Delivery) -> None:
-        """Queue messages of the log."""
+        """Queue messages from the log."""
         self._take(part, None)
 
     def take_reads(self, part: Delivery, at: int) -> None:
-        """Queue one client's reads that bypass the log, at a position behind everything delivered."""
+        """Queue one client's reads that bypass the log; `at` is the last delivered position."""
         self._take(msgspec.structs.replace(part, number=-part.number), at)
 
     def call_off(self, client: ProcessId, numbers: set[int]) -> set[int]:
-        """Drop reads for whose answers nobody waits; gives those that do not wait here."""
+        """Remove cancelled reads from the queue, and return the numbers that were not in it."""
         ledger = self._ledger(client)
         left = numbers - self.waiting.drop(client, numbers)
         for number in numbers:
@@ -193,7 +189,7 @@ class Arrivals:
     def _take_compound(
         self, part: Delivery, index: int, call: Call | None, shapes: _Shared, n_bytes: int
     ) -> str:
-        """Queue a transaction, a chunk of a load or a cut; returns the reason if the message is refused."""
+        """Queue a write batch, commit, load chunk or feed cut. Return the reason for a refusal, or ""."""
         if call is None or part.kind.item(index) != (_READ if call.shape == CUT else _WRITE):
             return MALFORMED
         at, number, scope = part.position.item(index), part.number.item(index), part.scope_of(index)
@@ -204,7 +200,7 @@ class Arrivals:
             certificate = decode_certificate(call.parameters) if call.shape == CERTIFIED else None
             for each in () if cut or chunk else call.then if certificate else call.steps:
                 known = shapes[each.shape]
-                # Routers see only the first table of a transaction.
+                # Routers see only the table of the first step.
                 if known is None or (not steps and known.shape.table != table):
                     return MALFORMED
                 is_check = certificate is not None and known.shape.kind is _READ_KIND

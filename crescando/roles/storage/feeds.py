@@ -1,6 +1,8 @@
-"""The change logs of one storage process and the leases that keep them. Only the scan thread changes them.
+"""Serve change feeds from the change logs of one storage process. Only the scan thread changes them.
 
-Every replica keeps its own log, so any of them can answer a cut. There is no state per subscription.
+A table is *followed*, and its changes are logged, while a feed holds a lease on it. A feed fetches changes
+with a *cut*: a logged read of the events after a position. Every replica keeps its own change log, so any of
+them can answer. There is no state per subscription.
 """
 
 from __future__ import annotations
@@ -24,7 +26,7 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import ProcessId, Scope
 
 LEASES_MAX = 1 << 16
-"""Leases per table; the oldest give way."""
+"""Limit on the leases of one table; the oldest are evicted."""
 
 PAGE_BYTES = 4 << 20
 
@@ -69,7 +71,7 @@ FeedStep = StartFollowing | ReadCut | Gap
 
 
 class _History(msgspec.Struct, array_like=True):
-    """What accompanies a table's events in a range transfer. Times are relative."""
+    """The state that accompanies a table's events in a range transfer. Times are relative."""
 
     floors: Floors
     leases: dict[bytes, float]
@@ -245,7 +247,7 @@ class Feeds:
         return pieces
 
     def take_in(self, piece: Piece, engine: Engine) -> None:
-        """Add a piece from `export`."""
+        """Import a chunk that `export` produced."""
         history = msgspec.msgpack.decode(piece.history, type=_History)
         if piece.table not in self.schemas:
             return

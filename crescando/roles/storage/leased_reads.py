@@ -1,25 +1,19 @@
-"""What a storage process shows outside the order: basic reads, and the lease for these and snapshot reads.
+"""Admit reads that bypass the log, under a lease from the leader (RB13 §6.7).
 
-Rules of the file: a basic read comes from its client directly and runs behind
-everything delivered (RB13 §6.7), if by then this process holds a lease, has been
-told of all that its session has seen and of all that anybody had been told when the
-lease was asked for, and owns the read's scope by its own configuration. That is looked
-at range by range and by nothing else: no version is compared, so that neither two
-layouts can be taken for one nor a change elsewhere on the ring refuses anything. What lacks
-only time is held for a moment. Whatever has been read is withheld if the lease is over by the
-time it would be sent.
+The lease proves that this process was still a member when it sent the request (`routing.ecast.leases`). Both
+snapshot reads and basic reads need it. A basic read comes directly from its client and runs after everything
+delivered.
 
-The serving lease: whether a storage process may show rows outside the order (RB13 §6.7).
+Invariants:
 
-Rules of the file: a lease is the lead router's answer to this process's own
-request, and is counted from the *sending* of that on this process's monotonic
-clock, so that neither a slow answer nor a pause of this process makes it longer.
-The leader proves that the process was a member when it asked, and names a
-position of which nobody had been told of anything above by then
-(`crescando.routing.ecast.leases`). A lease lasts half as long as it takes to be
-suspected for silence: who hears nothing of the others shows nothing before
-these give it up. It is looked at when answers are handed over to be sent, not
-only when a read comes: what a cycle read may be older than the cycle's end.
+- A lease counts from the *sending* of its request, on the local monotonic clock, so neither a slow reply nor
+  a pause extends it. It lasts half the suspicion timeout, so an isolated process stops serving before it is
+  voted out.
+- The lease is checked again when results are sent, because it may expire during a cycle.
+- A basic read runs only once this process has received the log up to both the position that its session has
+  seen and the lease's floor. It waits briefly for that.
+- The local Config must own the read's scope. Ranges are compared, not Config versions, so two layouts cannot
+  be confused and a change elsewhere on the ring refuses nothing.
 """
 
 from __future__ import annotations
@@ -43,24 +37,19 @@ from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, KeyRange, MessageKind, ProcessId, Scope
 
 RENEWALS = 5
-"""Requests in the time of one lease: a lost one, or a change of the leader, must not end it."""
+"""Requests per lease period, so that the lease survives a lost request or a change of leader."""
 
 HURRIES = 300
-"""So many more, at most, while somebody waits to be told how far the order is."""
+"""Maximum requests per lease period while a read waits for a log position."""
 
 
 class ServingLease:
-    """The lease of one storage process.
-
-    Parameters
-    ----------
-    length_s : float
-        How long after a request its answer lets the process serve.
+    """The lease of one storage process, valid for `length_s` after each granted request.
 
     Attributes
     ----------
     floor : int
-        When the last answered request was sent, nobody had been told of anything above this position.
+        No process had learned of a higher log position when the last granted request was sent.
     """
 
     def __init__(self, length_s: float) -> None:
@@ -72,21 +61,21 @@ class ServingLease:
         self._is_urgent = False
 
     def holds(self, now_s: float) -> bool:
-        """Say whether the process may show rows now."""
+        """Return whether the lease is valid."""
         return now_s < self._until_s
 
     def on_lease(self, answer: Lease) -> None:
-        """Take an answer; one that states another time than ours was not asked for."""
+        """Extend the lease, unless the reply claims a send time later than the last request."""
         if answer.sent_s <= self._asked_s:
             self._until_s = max(self._until_s, answer.sent_s + self.length_s)
             self.floor = max(self.floor, answer.position)
 
     def hurry(self) -> None:
-        """Ask soon: somebody waits for something that this process may have executed unawares."""
+        """Renew early: a read is waiting, and the reply reports how far the log has advanced."""
         self._is_urgent = True
 
     def ask(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, LeaseRequest]]:
-        """Give what to ask the lead router now, if anything; a new one is asked at once."""
+        """Return the request to send to the leader, if one is due or the leader has changed."""
         if lead is None or (lead == self._asked and now_s < self._due_s):
             self._asked = self._asked if lead is not None else None
             return []
@@ -99,25 +88,25 @@ class ServingLease:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to ask again."""
+        """When to renew."""
         return None if self._asked is None else self._due_s
 
 
 _READ = MessageKind.READ
 
 SCOPES_KEPT_MAX = 4096
-"""Scopes of which it is remembered whether they are owned."""
+"""Size of the cache of ownership checks."""
 
 SPARED_MAX = 4096
-"""Questions about exactly this replica that are remembered; far more than may be open."""
+"""Number of exempt replica reads that are remembered; far more than can be in progress."""
 
 NO_LEASE = "it holds no lease: no leader backed by a majority has responded recently"
-"""Why nothing outside the order is shown (INV-11)."""
+"""The reason for refusing reads that bypass the log (INV-11)."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """Basic reads that may not run yet."""
+    """Basic reads that wait, until `deadline_s`, for the log to reach position `floor`."""
 
     client: ProcessId
     ask: ReadBasic
@@ -126,18 +115,7 @@ class _Held:
 
 
 class Serving:
-    """The reads outside the order at one storage process.
-
-    Parameters
-    ----------
-    me : ProcessId
-    limits : StorageLimits
-        `lease_s`, `basic_wait_s` and, of what is held, `queue_bytes` are asked for.
-
-    Attributes
-    ----------
-    lease : ServingLease
-    """
+    """The lease of one storage process and the basic reads that wait to be admitted."""
 
     def __init__(self, me: ProcessId, limits: StorageLimits) -> None:
         self.me = me
@@ -152,14 +130,14 @@ class Serving:
     # Basic reads.
 
     def take(self, client: ProcessId, ask: ReadBasic) -> bool:
-        """Take basic reads; False if they are malformed and the session must end."""
+        """Accept basic reads; return False if they are malformed and the connection must be closed."""
         if ask.reads.sender != client or not _is_well_formed(ask.reads):
             return False
         self._come.append((client, ask))
         return True
 
     def end_session(self, client: ProcessId) -> None:
-        """Forget what a client has asked, which will ask again."""
+        """Drop a disconnected client's reads; it will repeat them."""
         self._come = [each for each in self._come if each[0] != client]
         self._held = deque(each for each in self._held if each.client != client)
 
@@ -171,17 +149,9 @@ class Serving:
     def look(
         self, now_s: float, *, delivered: int, config: StoreConfig | None, is_over_budget: bool
     ) -> tuple[list[Delivery], list[tuple[ProcessId, BasicRefused]]]:
-        """Give the reads that run now, behind all that is delivered, and what is refused.
+        """Return the reads that can run now and the refusals; the other reads keep waiting.
 
-        Parameters
-        ----------
-        now_s : float
-        delivered : int
-            The position that has been reached.
-        config : StoreConfig or None
-            As of that position; None while this process has not joined.
-        is_over_budget : bool
-            Whether more waits for execution than may.
+        `config` is the Config at log position `delivered`, or None before this process has joined.
         """
         ready: list[Delivery] = []
         refusals: list[tuple[ProcessId, BasicRefused]] = []
@@ -210,7 +180,7 @@ class Serving:
         return ready, refusals
 
     def _lack(self, held: _Held, delivered: int, config: StoreConfig) -> tuple[str, Sequence[bool]]:
-        """Give what time may bring still, empty if nothing; and which of the scopes are owned here."""
+        """Return why the reads must wait ("" if they need not), and whether each scope is owned here."""
         is_owned = [self._owns(scope, config) for scope in held.ask.reads.scopes]
         if delivered < held.floor:
             return f"it has not received the log beyond position {delivered} yet", is_owned
@@ -229,7 +199,7 @@ class Serving:
         ready: list[Delivery],
         refusals: list[tuple[ProcessId, BasicRefused]],
     ) -> None:
-        """Let the reads run whose scopes are owned here; the others are answered with who owns what."""
+        """Admit the reads whose scopes are owned here, and refuse the others with the current Config."""
         reads = held.ask.reads
         is_here = np.array(is_owned, np.bool_)[reads.scope]
         if not is_here.all():
@@ -243,7 +213,7 @@ class Serving:
             ready.append(msgspec.structs.replace(reads, position=at))
 
     def _owns(self, scope: Scope, config: StoreConfig) -> bool:
-        """Say whether a scope is made of whole arcs that this process owns."""
+        """Return whether a scope consists of whole key ranges that this process owns."""
         owned = config.owned_arcs(self.me)
         if owned != self._owned[0]:
             self._owned = owned, {}
@@ -259,21 +229,21 @@ class Serving:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to ask for a lease, or to refuse what is held."""
+        """When to renew the lease or to refuse waiting reads."""
         if not self._held:
             return self.lease.wake_at_s
         return earliest(self.lease.wake_at_s, *(each.by_s for each in self._held))
 
-    # Answers.
+    # Results.
 
     def spare(self, client: ProcessId, number: int) -> None:
-        """Let the answer to a question about exactly this replica be shown whatever the lease."""
+        """Exempt a diagnostic read of this particular replica from the lease check."""
         self._spared[client, number] = None
         if len(self._spared) > SPARED_MAX:
             del self._spared[next(iter(self._spared))]
 
     def screen(self, send: list[tuple[ProcessId, Any]], now_s: float) -> list[tuple[ProcessId, Any]]:
-        """Give what may be sent now: without a lease, refusals instead of rows read outside the order."""
+        """Return the messages to send. Without a lease, refusals replace results that bypassed the log."""
         if self.lease.holds(now_s):
             return send
         screened: list[tuple[ProcessId, Any]] = []
@@ -291,7 +261,7 @@ class Serving:
 
 
 def covers(owned: Sequence[KeyRange], scope: Scope) -> bool:
-    """Say whether a scope is made of whole arcs, which are disjoint and ascend."""
+    """Return whether a scope is a non-empty union of whole ranges of `owned`, which must be disjoint."""
     stop_of = {arc.low: arc.high for arc in owned}
     for low, high in scope:
         while low in stop_of and stop_of[low] < high:
@@ -302,13 +272,9 @@ def covers(owned: Sequence[KeyRange], scope: Scope) -> bool:
 
 
 def without_direct(results: Results, spared: Container[int]) -> tuple[Results, list[int]]:
-    """Leave out what reads outside the order have found; gives the numbers of these, each once.
+    """Remove the results of reads that bypassed the log, except the `exempt` numbers.
 
-    Parameters
-    ----------
-    results : Results
-    spared : container of int
-        Numbers that are left in.
+    Return the remaining results and the client's (positive) numbers of the removed reads.
     """
     gone: dict[int, None] = {}
 
@@ -375,7 +341,7 @@ def _partials_that(partials: Partials, stays: Any) -> list[Partials]:
 
 
 def _is_well_formed(reads: Delivery) -> bool:
-    """Say whether columns from a client are what `Delivery` states, of reads with scopes."""
+    """Return whether a client's `Delivery` has consistent columns and only reads with valid scopes."""
     n, payloads = len(reads.number), reads.payload_offsets
     lengths = {len(reads.kind), len(reads.table), len(reads.scope), len(reads.position), len(payloads) - 1}
     if not n or lengths != {n} or payloads.item(0) != 0 or payloads.item(n) != len(reads.payload):

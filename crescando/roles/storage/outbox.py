@@ -1,10 +1,11 @@
-"""Results on their way to one client: short ones at once, long answers as fast as they are taken.
+"""Flow control for the results that a storage process sends to one client.
 
-Rules of the file: of a long answer only a few pieces are on their way; the next
-goes when the client says that it has taken one. What waits is bounded in bytes,
-and a slow client holds up nobody but itself: not the scan, which never waits,
-and not its own short answers, which go past. A read that finds no room fails,
-alone.
+Short results are sent at once. Long results are sent in pages, with a fixed number unacknowledged.
+
+Invariants:
+
+- A slow client delays only its own long results. The scan never waits, and short results overtake.
+- The queue is bounded in bytes. A read whose page does not fit fails without affecting later ones.
 """
 
 from __future__ import annotations
@@ -18,17 +19,11 @@ from crescando.engine.base import Failed, Partials, Results, Rows
 from crescando.protocol.messages import is_long
 
 PIECES_OPEN_MAX = 4
-"""Pieces that may be on their way to one client: it works on one while others come."""
+"""Limit on unacknowledged pages per client. It processes one while the others are in transit."""
 
 
 class Outbox:
-    """What waits for one client.
-
-    Parameters
-    ----------
-    bytes_max : int
-        What may wait, one piece apart.
-    """
+    """The result pages queued for one client: at most `bytes_max`, or a single larger page."""
 
     def __init__(self, bytes_max: int) -> None:
         self._bytes_max = bytes_max
@@ -41,7 +36,7 @@ class Outbox:
 
     @property
     def n_bytes(self) -> int:
-        """What waits."""
+        """The size of the queued pages."""
         return self._bytes
 
     @property
@@ -50,24 +45,13 @@ class Outbox:
         return self._n_open >= PIECES_OPEN_MAX
 
     def offer(self, results: Results, room: int) -> tuple[list[Results], list[int]]:
-        """Take results.
+        """Send, queue or refuse results; `room` is the queue space left for all clients together.
 
-        Parameters
-        ----------
-        results : Results
-        room : int
-            Bytes that may wait yet for all clients together.
-
-        Returns
-        -------
-        to_send : list of Results
-            What to send now.
-        ended : list of int
-            Numbers of the reads whose answer is sent wholly with that.
+        Return the results to send now, and the numbers of the operations that these complete.
         """
         if not is_long(results):
             return [results], _ended(results)
-        # What writes did, and what failed, does not wait behind rows.
+        # Write outcomes and failures do not queue behind rows.
         head = msgspec.structs.replace(results, rows=(), partials=())
         piece = msgspec.structs.replace(results, written=(), failed=())
         to_send = [head] if head.written or head.failed else []
@@ -88,17 +72,17 @@ class Outbox:
         return to_send, ended
 
     def drop(self) -> list[int]:
-        """Give the numbers of the reads whose answers still wait, when the session has ended."""
+        """Return the numbers of the reads that have queued pages."""
         return [number for piece in self._waiting for number in numbers_of(piece)]
 
     def forget(self, numbers: Container[int]) -> None:
-        """Drop what waits for reads that are called off and for no other."""
+        """Drop the pages that contain only cancelled reads."""
         kept = [piece for piece in self._waiting if any(each not in numbers for each in numbers_of(piece))]
         self._waiting = deque(kept)
         self._bytes = sum(piece.n_bytes for piece in kept)
 
     def take(self, n_taken: int) -> tuple[list[Results], list[int]]:
-        """Learn that the client has taken long answers' pieces; as `offer`."""
+        """Process the client's acknowledgement of pages; the return value is that of `offer`."""
         self._n_open = max(0, self._n_open - n_taken)
         to_send: list[Results] = []
         while self._waiting and self._n_open < PIECES_OPEN_MAX:
@@ -110,7 +94,7 @@ class Outbox:
 
 
 def _refused(results: Results, why: str) -> Results:
-    """Give the failures of the reads whose pieces have no room."""
+    """Replace a page that does not fit with failures of its reads."""
     text = (
         f"results {why} and are consumed too slowly; fetch pending results before sending more reads, or "
         "request less data"
@@ -127,7 +111,7 @@ def _refused(results: Results, why: str) -> Results:
 
 
 def n_outcomes(results: Results) -> int:
-    """Give how many outcomes some results tell."""
+    """Return the number of operations that results report on."""
     answers: list[Rows | Partials] = [*results.rows, *results.partials]
     return (
         sum([len(answer.number) for answer in answers]) + sum(map(len, results.written)) + len(results.failed)
@@ -135,14 +119,14 @@ def n_outcomes(results: Results) -> int:
 
 
 def numbers_of(results: Results) -> list[int]:
-    """Give every read that some results answer, in part or wholly, and everything that failed."""
+    """Return the numbers of the failed operations and of the reads answered in whole or in part."""
     answers: list[Rows | Partials] = [*results.rows, *results.partials]
     numbers = [number for answer in answers for number in answer.number.tolist()]
     return numbers + [failed.number for failed in results.failed]
 
 
 def _ended(results: Results) -> list[int]:
-    """Give the reads whose answers end in some results."""
+    """Return the numbers of the failed operations and of the reads whose last page is in `results`."""
     answers: list[Rows | Partials] = [*results.rows, *results.partials]
     numbers = [failed.number for failed in results.failed]
     for answer in answers:

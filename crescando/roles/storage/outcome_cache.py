@@ -1,12 +1,14 @@
-"""What a storage process remembers of its clients' operations, so that they may ask.
+"""Cache the outcomes of writes, so that any replica can report them if the reporting replica fails.
 
-Rules of the file: an outcome is kept until its client has it, so that another
-owner can tell when the reporter dies (a retry returns the first execution's
-result). Of a client that was voted out it is kept a while longer, since one that
-was only cut off may come back to ask; of one that left by itself nothing is.
-Both are bounded: in outcomes a client, and for those that are gone in time and
-in outcomes together, the longest gone first. With a range that is copied go the
-outcomes of the writes to it, so that its new owner can tell them too.
+A retry thus returns the result of the first execution. Operations are identified by their client's sequence
+*number*.
+
+Invariants:
+
+- An outcome is kept until its client acknowledges it, up to a limit per client.
+- The outcomes of an expelled client are kept for a limited time and up to a total limit, since it may
+  reconnect. Those of a client that left voluntarily are dropped.
+- Outcomes move with a transferred key range, so that its new owner can report them.
 """
 
 from __future__ import annotations
@@ -33,25 +35,26 @@ _WHOLE: Scope = (FULL_RING,)
 _NOTHING: tuple[Scope, bool] = ((), True)
 
 RETURNED_BYTES_MAX = 64 << 20
-"""Returned rows that are kept for one client. What its reporter tells it is not cut down: it
-lacks rows only if the reporter dies, and is told so."""
+"""Limit on the cached RETURNING rows per client.
+
+The first report is never truncated. A client misses rows only if the reporter fails, and is notified of it.
+"""
 
 FORGOTTEN_MAX = 4096
-"""Called-off reads of one client that are remembered until they are delivered: to execute one after
-all does no harm."""
+"""Limit on the cancellations per client that wait for their read's delivery. Losing one only wastes work."""
 
 
 class WrittenRecord:
-    """What one client's writes did, until the client has it.
+    """The unacknowledged outcomes of one client's successful writes, in blocks.
 
-    The writes that this process executed ascend in number, since those of one client are executed
-    as it sent them. What they did in ranges that were copied here comes later, in any order.
+    Local writes arrive in ascending number order. *Late* outcomes, from transferred ranges or delayed load
+    chunks, arrive in any order.
     """
 
     def __init__(self) -> None:
         self._pieces: deque[Written] = deque()
         self._late: list[Written] = []
-        """By their first number."""
+        """Sorted by first number."""
         self._n = 0
         self._returned_bytes = 0
 
@@ -59,24 +62,21 @@ class WrittenRecord:
         return self._n
 
     def keep(self, written: Written, limit: int) -> None:
-        """Keep what writes did, and the rows they returned while there is room for them.
-
-        The oldest give way to the newest.
-        """
+        """Add outcomes, evicting the oldest above `limit`. RETURNING rows are kept only if they fit."""
         if self._pieces and _first_number(written) <= self._pieces[-1].number.item(-1):
-            # A chunk of a load whose bytes came late.
+            # A load chunk whose data arrived late.
             self.keep_late(written, limit)
             return
         self._pieces.append(self._counted(written))
         self._cut_down(limit)
 
     def keep_late(self, written: Written, limit: int) -> None:
-        """Keep what writes did in a range that has been copied here, whenever that was."""
+        """Add outcomes that may be out of order."""
         insort(self._late, self._counted(written), key=_first_number)
         self._cut_down(limit)
 
     def forget(self, upto: int) -> None:
-        """Forget the writes up to a number."""
+        """Drop the outcomes up to and including a number."""
         while self._pieces and self._pieces[0].number.item(-1) <= upto:
             self._count(self._pieces.popleft(), -1)
         if self._pieces and _first_number(self._pieces[0]) <= upto:
@@ -91,12 +91,12 @@ class WrittenRecord:
                     insort(self._late, left, key=_first_number)
 
     def find(self, numbers: Sequence[int]) -> tuple[Written, ...]:
-        """Give what is known of some writes."""
+        """Return the cached outcomes of the given writes."""
         ordered = sorted(numbers)
         asked = np.array(ordered, np.int64)
         found = []
         for piece in self:
-            # There may be a piece for each of hundreds of writes, and few are asked for.
+            # There may be hundreds of blocks, and few contain a requested number.
             at = bisect_left(ordered, _first_number(piece))
             if at < len(ordered) and ordered[at] <= piece.number.item(-1):
                 found.append(piece.keep(np.isin(piece.number, asked)))
@@ -124,7 +124,7 @@ class WrittenRecord:
             self._replace_first(first.after(int(first.number[excess - 1])))
 
     def _too_many(self, written: Written) -> set[int]:
-        """Give the writes whose returned rows have no room."""
+        """Return the writes whose RETURNING rows do not fit."""
         room = RETURNED_BYTES_MAX - self._returned_bytes
         none = set[int]()
         for write, remarks in groupby(written.remarks, attrgetter("write")):
@@ -153,20 +153,18 @@ def _first_number(written: Written) -> int:
 
 @dataclass(slots=True)
 class Ledger:
-    """What one client may still ask about.
+    """The pending operations and unacknowledged write outcomes of one client.
 
     Attributes
     ----------
     scopes : dict
-        Queued numbers: scope, and whether it is a write.
-    written : WrittenRecord
-        Outcomes of executed writes.
-    failed : dict
-        Outcomes of refused writes, by number.
+        By number, each pending operation's scope and whether it is a write.
+    written, failed
+        The outcomes of executed and of refused writes.
     report_all : set of int
-        Queued writes that will be reported for all that is owned here.
-    answered : int
-        Up to where the client has every outcome.
+        Pending writes to report for every range owned here, not just for their scope.
+    acknowledged : int
+        The number up to which the client has every outcome.
     """
 
     scopes: dict[int, tuple[Scope, bool]] = field(default_factory=dict)
@@ -175,45 +173,45 @@ class Ledger:
     report_all: set[int] = field(default_factory=set)
     answered: int = 0
     forgotten: dict[int, None] = field(default_factory=dict)
-    """Reads that are called off and may yet be delivered; the oldest give way to the newest."""
+    """Cancelled reads that may still be delivered, oldest first."""
 
     def __len__(self) -> int:
         return len(self.written) + len(self.failed)
 
     def keep_failed(self, failed: Failed, limit: int) -> None:
-        """Keep why a write was refused until the client has it; the oldest give way to the newest."""
+        """Cache a write's failure, evicting the oldest above `limit`."""
         if failed.number > self.answered:
             self.failed[failed.number] = failed
             if len(self.failed) > limit:
                 del self.failed[next(iter(self.failed))]
 
     def enter(self, bunch: Bunch) -> None:
-        """Learn that operations wait to be executed."""
+        """Record queued operations as pending."""
         work, is_write = bunch.work, not bunch.is_read
         if not isinstance(work, Operations):
             for each in work:
                 self.scopes[each.number] = each.scope, each.shape.kind is not _READ
             return
-        # Few objects for many operations.
+        # Share one tuple per scope instead of allocating one per operation.
         told = [(scope, is_write) for scope in work.scopes]
         self.scopes.update(zip(work.number.tolist(), map(told.__getitem__, work.scope.tolist()), strict=True))
 
     def leave(self, numbers: Sequence[int]) -> None:
-        """Learn that operations have their outcome."""
+        """Remove completed operations from the pending ones."""
         deque(map(self.scopes.pop, numbers, repeat(None)), maxlen=0)
 
     def keep_written(self, written: Written, limit: int) -> list[Written]:
-        """Keep what writes did until the client has it; gives what is to be reported of it now."""
+        """Cache the outcomes of executed writes, and return the parts that this replica must report."""
         every = written.number.tolist()
         unknown = written.after(self.answered) if every and every[0] <= self.answered else written
-        # Of a write to what is only being copied here there is nothing to tell yet.
+        # A write that touches only ranges still being received has no outcome here yet.
         if len(unknown) and unknown.arcs:
             self.written.keep(unknown, limit)
         if len(every) == 1 and not self.report_all:
             scope = self.scopes.pop(every[0], _NOTHING)[0]
             part = written if scope in (written.arcs, _WHOLE) else written.within(scope)
             return [part] if part.arcs else []
-        numbers = dict.fromkeys(every)  # The writes of a transaction share a number.
+        numbers = dict.fromkeys(every)  # The writes of a write batch or transaction share a number.
         scopes = [self.scopes.pop(number, _NOTHING)[0] for number in numbers]
         if self.report_all:
             scopes = [
@@ -232,13 +230,13 @@ class Ledger:
         return [part for part in parts if part.arcs]
 
     def keep_late(self, written: Written, limit: int) -> None:
-        """Keep what writes did in a range that has been copied here, until the client has it."""
+        """Cache the unacknowledged outcomes of writes to a transferred range."""
         unknown = written.after(self.answered)
         if len(unknown) and unknown.arcs:
             self.written.keep_late(unknown, limit)
 
     def told(self, scope: Scope, below: int) -> tuple[list[Written], list[Failed]]:
-        """Give the outcomes of the writes below a position, as far as they concern a scope."""
+        """Return the outcomes before log position `below`: the writes to a scope, and all failures."""
         written = []
         for piece in self.written:
             some = piece.touching(scope)
@@ -248,7 +246,7 @@ class Ledger:
         return written, [failed for failed in self.failed.values() if failed.position < below]
 
     def forget(self, upto: int) -> None:
-        """Learn that the client has every outcome up to a number."""
+        """Drop the outcomes that the client has acknowledged."""
         if upto <= self.answered:
             return
         self.answered = upto
@@ -259,14 +257,14 @@ class Ledger:
             del self.forgotten[number]
 
     def call_off(self, number: int) -> None:
-        """Learn that nobody waits for a read, which is not here."""
+        """Remember the cancellation of a read that is not in the queue, in case it is delivered later."""
         if number > self.answered or number < 0:
             self.forgotten[number] = None
             if len(self.forgotten) > FORGOTTEN_MAX:
                 del self.forgotten[next(iter(self.forgotten))]
 
     def answer(self, question: Inquire) -> Inquired:
-        """Tell what is known, and promise to report queued writes for all that is owned here."""
+        """Answer an inquiry. Its pending writes will be reported for every range owned here."""
         queued, others, failed = [], [], []
         for number in question.numbers:
             if number in self.scopes:
@@ -282,14 +280,14 @@ class Ledger:
 
 
 SLICE = 16_384
-"""Writes whose outcomes travel together."""
+"""Limit on the writes whose outcomes are transferred in one message."""
 
 SLICE_BYTES = 1 << 20
-"""What they may return together, but for one that returns more."""
+"""Limit on their size, which a single write may exceed."""
 
 
 def _sliced(written: Written) -> list[Written]:
-    """Cut into slices; a transaction stays whole."""
+    """Split outcomes into transferable slices without splitting a write batch."""
     begins = written.begins.nonzero()[0]
     cuts = [0, *(int(begins[place]) for place in range(SLICE, len(begins), SLICE)), len(written)]
     slices = [written.keep(slice(start, stop)) for start, stop in pairwise(cuts)]
@@ -297,14 +295,9 @@ def _sliced(written: Written) -> list[Written]:
 
 
 class Ledgers:
-    """The ledgers of every client, those that are gone included.
+    """The outcome caches of all clients.
 
-    Parameters
-    ----------
-    gone_s : float
-        How long the ledger of a client is kept that was voted out.
-    gone_records : int
-        Outcomes that are kept of all such clients together.
+    Those of expelled clients are kept for `gone_s`, with at most `gone_records` outcomes in total.
     """
 
     def __init__(self, gone_s: float, gone_records: int) -> None:
@@ -312,7 +305,7 @@ class Ledgers:
         self._gone_records = gone_records
         self._of: dict[ProcessId, Ledger] = {}
         self._gone: dict[ProcessId, float] = {}
-        """Until when the ledger is kept, the longest gone first."""
+        """The expiry time of each expelled client's cache, earliest first."""
 
     def __len__(self) -> int:
         return len(self._of)
@@ -321,11 +314,10 @@ class Ledgers:
         return iter(self._of.values())
 
     def get(self, client: ProcessId) -> Ledger | None:
-        """Return the ledger of a client, if it has one."""
         return self._of.get(client)
 
     def of(self, client: ProcessId, *, is_member: bool) -> Ledger:
-        """Give what a client may still ask about; of one that is unknown and no member nothing is kept."""
+        """Return a client's cache, creating it if necessary. A new cache for a non-member is not retained."""
         found = self._of.get(client)
         if found is None:
             found = Ledger()
@@ -334,11 +326,10 @@ class Ledgers:
         return found
 
     def items(self) -> Iterator[tuple[ProcessId, Ledger]]:
-        """Give every client with its ledger."""
         yield from self._of.items()
 
     def of_moved(self, client: ProcessId, now_s: float, *, is_member: bool) -> Ledger:
-        """Give the ledger for outcomes that come with a copied range: also of one that may come back."""
+        """Return the cache for transferred outcomes. A non-member is treated as newly expelled."""
         if client not in self._of and not is_member:
             self._of[client] = Ledger()
             self._gone[client] = now_s + self._gone_s
@@ -346,11 +337,11 @@ class Ledgers:
 
     @property
     def present(self) -> list[ProcessId]:
-        """The clients with a ledger that are not known to be gone."""
+        """The clients that have a cache and are not known to have left."""
         return [client for client in self._of if client not in self._gone]
 
     def depart(self, client: ProcessId, now_s: float, *, may_return: bool) -> None:
-        """Learn that a client is no member any more."""
+        """Drop a former member's cache, or start its expiry timer if the client may reconnect."""
         ledger = self._of[client]
         if may_return and (ledger.scopes or len(ledger)):
             self._gone[client] = now_s + self._gone_s
@@ -358,7 +349,7 @@ class Ledgers:
             del self._of[client]
 
     def flush(self, now_s: float) -> None:
-        """Forget clients that have been gone for too long, or of which too much is kept."""
+        """Drop the caches of expelled clients that have expired or exceed the total limit."""
         if not self._gone:
             return
         n_records = sum(len(self._of[client]) for client in self._gone)
@@ -371,5 +362,5 @@ class Ledgers:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When the next one must be forgotten."""
+        """When the next cache expires."""
         return next(iter(self._gone.values()), None)

@@ -1,12 +1,14 @@
-"""When a durable storage process may confirm, report and trim. The journal performs the I/O.
+"""Decide when a durable storage process may confirm deliveries, report progress and trim its log.
+
+Here "log" is the process's write-ahead log. The `Journal` performs the I/O.
 
 Invariants:
 
 - A delivery is confirmed only after it is logged, so a stable write is on every live replica's disk.
 - A received range is reported ready only after a checkpoint contains it; then its sender deletes it.
 - A load is reported complete only after its chunks are logged.
-- The log before a checkpoint is kept until every other member has logged past it, because recovery
-  completes one process's log from the others.
+- The log before a checkpoint is kept until every other member has logged past it, because recovery completes
+  one process's log from the others.
 """
 
 from __future__ import annotations
@@ -24,7 +26,10 @@ from crescando.routing.control import HaveLoad, Ready, Sync
 from crescando.types import NO_POSITION, Scope
 
 SYNC_ROUNDS = 2
-"""A round can become stable because a member failed; a second one makes that failure durable too."""
+"""Rounds of `Sync` messages that must become stable before a trim.
+
+A round can become stable because a member failed; a second one makes that failure durable too.
+"""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,7 +1,7 @@
-"""What a storage process tells its clients: results as they come, and what they ask about later.
+"""Send results from a storage process to its clients, and answer their inquiries about missing ones.
 
-Rules of the file: every outcome of a write is kept until its client has it, so that another
-owner can tell when the reporter dies. Whoever has no session gets nothing, and will ask.
+Write outcomes are also cached (`outcome_cache`). Results for a disconnected client are dropped; it inquires
+after reconnecting.
 """
 
 from __future__ import annotations
@@ -21,24 +21,13 @@ from crescando.roles.storage.outcome_cache import SLICE, SLICE_BYTES, Ledger, Le
 from crescando.types import ProcessId, Scope
 
 FAILED_MAX = 1024
-"""Refused writes whose outcomes travel together."""
+"""Limit on the failed writes whose outcomes are transferred in one message."""
 
 
 class Reporter:
-    """The clients of one storage process, and what they have not been told yet.
+    """The outboxes and outcome caches of one storage process's clients.
 
-    Parameters
-    ----------
-    me : ProcessId
-    limits : StorageLimits
-    is_member : callable
-        Whether a process is a member of the present configuration.
-
-    Attributes
-    ----------
-    ledgers : Ledgers
-    executed : int
-        The position up to which this process has executed.
+    `executed` is the log position up to which the process has executed all writes.
     """
 
     def __init__(self, me: ProcessId, limits: StorageLimits, is_member: Callable[[ProcessId], bool]) -> None:
@@ -51,12 +40,12 @@ class Reporter:
         self._to_send: list[tuple[ProcessId, Any]] = []
 
     def ledger(self, client: ProcessId) -> Ledger:
-        """Give what a client may still ask about."""
+        """Return a client's outcome cache."""
         found = self.ledgers.get(client)
         return self.ledgers.of(client, is_member=self._is_member(client)) if found is None else found
 
     def on_message(self, peer: ProcessId, message: Attach | Taken | Answered | Inquire) -> None:
-        """Take a client's word on its session."""
+        """Handle a client's attachment, acknowledgement or inquiry."""
         match message:
             case Attach():
                 self.end_session(peer)
@@ -70,21 +59,21 @@ class Reporter:
                 self._to_send.append((peer, self.ledger(peer).answer(message)))
 
     def end_session(self, client: ProcessId) -> None:
-        """Forget what waits for a client, which will ask for it."""
+        """Drop a client's outbox and the results queued in it."""
         outbox = self._clients.pop(client, None)
         if outbox is not None:
             self._send_all(client, [], outbox.drop())
 
     def call_off(self, client: ProcessId, numbers: set[int]) -> None:
-        """Drop what waits for reads that nobody waits for."""
+        """Drop the queued pages of cancelled reads."""
         if client in self._clients:
             self._clients[client].forget(numbers)
 
     def report(self, results: Sequence[Results]) -> None:
-        """Keep what writes did, and send each client its results.
+        """Cache write outcomes and send each client its results.
 
-        Those come first who are told least: in one event loop nobody waits until
-        thousands have been told.
+        Clients with the fewest results go first, so that in a shared event loop they do not wait for
+        thousands of others.
         """
         if len(results) > 1:
             told: dict[ProcessId, int] = {}
@@ -95,14 +84,14 @@ class Reporter:
             self._report(each)
 
     def keep_replayed(self, results: Sequence[Results]) -> None:
-        """Keep what writes did in a range that is being copied here; others tell it now."""
+        """Cache the outcomes of writes replayed on a shadow engine. The current owners report them."""
         for each in results:
             ledger = self.ledger(each.to)
             for written in each.written:
                 ledger.keep_late(written, self._limits.records)
 
     def outcomes(self, scope: Scope, below: int) -> list[Outcomes]:
-        """Give the outcomes of all writes below a position that concern a scope, as they travel."""
+        """Return the outcomes of the writes to a scope before a log position, packed for a range transfer."""
         found = []
         for client, ledger in self.ledgers.items():
             written, failed = ledger.told(scope, below)
@@ -114,7 +103,7 @@ class Reporter:
         return found
 
     def keep_moved(self, outcomes: Outcomes, now_s: float) -> None:
-        """Keep outcomes that came with a range that is being copied here."""
+        """Cache outcomes received in a range transfer."""
         client, limit = outcomes.client, self._limits.records
         ledger = self.ledgers.of_moved(client, now_s, is_member=self._is_member(client))
         for written in outcomes.written:
@@ -124,11 +113,11 @@ class Reporter:
                 ledger.keep_failed(failed, limit)
 
     def fail(self, client: ProcessId, failed: Failed) -> None:
-        """Tell a client that an operation has failed."""
+        """Report a failure without caching it."""
         self._send(Results(self.me, client, self.executed, failed=(failed,)))
 
     def refuse(self, client: ProcessId, failed: Failed) -> None:
-        """Keep that a write was refused, and tell its client."""
+        """Cache and report the failure of a write."""
         ledger = self.ledger(client)
         ledger.scopes.pop(failed.number, None)
         ledger.keep_failed(failed, self._limits.records)
@@ -140,13 +129,12 @@ class Reporter:
             self._to_send.append((client, message))
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
-        """Give what is to be sent."""
         to_send, self._to_send = self._to_send, []
         return to_send
 
     @property
     def unsent_bytes(self) -> int:
-        """What waits for clients that take it slowly."""
+        """The size of the pages queued for all clients."""
         return sum(outbox.n_bytes for outbox in self._clients.values())
 
     def _report(self, results: Results) -> None:
@@ -165,7 +153,7 @@ class Reporter:
     def _send(self, results: Results) -> None:
         if not (results.rows or results.partials or results.written or results.failed):
             return
-        # Whoever is not there gets nothing, and will ask.
+        # A disconnected client gets nothing, and inquires later.
         outbox = self._clients.get(results.to)
         if outbox is not None:
             room = self._limits.answers_total_bytes - self.unsent_bytes if outbox.is_saturated else 0
@@ -174,7 +162,7 @@ class Reporter:
             self._send_all(results.to, [], numbers_of(results))
 
     def _send_all(self, client: ProcessId, to_send: list[Results], ended: list[int]) -> None:
-        """Send results, with which the answers of some reads are given."""
+        """Send results, and mark the operations in `ended` as complete."""
         if ended:
             self.ledger(client).leave(ended)
         if client in self._clients:
@@ -182,7 +170,7 @@ class Reporter:
 
 
 def _grouped(pieces: Sequence[Written]) -> Iterator[list[Written]]:
-    """Put pieces together as far as they are few writes."""
+    """Group blocks of outcomes into messages of about `SLICE` writes and `SLICE_BYTES`."""
     some: list[Written] = []
     n = n_bytes = 0
     for piece in pieces:

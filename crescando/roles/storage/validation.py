@@ -1,7 +1,10 @@
-"""Evaluates the checks of transactions in the scan thread, sharing scans between them.
+"""Validate the reads of serializable transactions in the scan thread, sharing scans between them.
 
-A check may run ahead of its position only if no write in between overlaps its key ranges. An overlap
-causes another scan, never an abort, so replicas reach the same verdicts however they batch.
+A *check* repeats one of a transaction's reads as a digest of its rows. The transaction commits if the sum of
+the digests equals what its client saw. `certification` queues the commits and counts the votes.
+
+A check may run ahead of its position only if no write in between overlaps its key ranges. An overlap causes
+another scan, never an abort, so replicas reach the same verdicts however they batch.
 """
 
 from __future__ import annotations
@@ -19,7 +22,7 @@ from crescando.routing.control import CommitVote
 from crescando.types import KeyRange, ProcessId, Scope
 
 AHEAD_MAX = 512
-"""Entries whose checks share one scan."""
+"""Limit on the entries whose checks share one scan."""
 
 _NOBODY = ProcessId("", "")
 

@@ -1,10 +1,12 @@
-"""The part of one storage process in changes of the keyspace: what it sends, what it receives, what it holds.
+"""Coordinate the range transfers that one storage process sends and receives (RB13 §6.4).
 
-Rules of the file: everything follows from the configuration, message by message. What changes
-the engine is put into the queue of operations at the message's own place, so it happens between
-the operations before and those behind (RB13 §6.4, in two ordered steps; see
-`routing.rubberband.changes`). Of two processes the first in name asks for their session, which
-lasts as long as some copy between them does.
+This is the event loop's side; `migration_worker` is the scan thread's. The Config determines which transfers
+exist (`routing.rubberband.changes`).
+
+Invariants:
+
+- A change to the engine is queued at the log position of the configuration message that causes it.
+- Of two peers, the one with the lower id connects. The connection lasts while a transfer needs it.
 """
 
 from __future__ import annotations
@@ -44,35 +46,32 @@ from crescando.scopes import common
 from crescando.types import ProcessId, Scope
 
 RECONNECT_S = 0.1
-"""When to ask again for a session that was lost or refused."""
+"""Delay before reconnecting after a connection was lost or refused."""
 
 ANSWER_S = 3.0
-"""When to ask again if there was no answer at all."""
+"""Delay before repeating a connection attempt that got no response."""
 
 CopyMessage = FetchParcels | CopyHead | Parcel | CopyUnknown
-"""What two storage processes tell each other."""
 
 
 class Copies:
-    """The copies that one process sends and receives.
+    """The incoming and outgoing range transfers of one storage process.
 
     Parameters
     ----------
-    me : ProcessId
-    limits : StorageLimits
     put : callable
-        Lets a step of the engine wait behind everything delivered, and takes its position.
+        Queues an engine step, with its log position, after everything delivered.
     outcomes : callable
-        Gives the outcomes of writes below a position that concern a scope.
+        Returns the cached outcomes of the writes to a scope before a log position.
     keep : callable
-        Takes such outcomes from elsewhere.
+        Caches outcomes received from a sender.
     late : callable
-        Gives the chunks of loads that an image taken now will not have.
+        Returns the load chunks that a range snapshot taken now would lack.
 
     Attributes
     ----------
-    also : frozenset of ProcessId
-        With whom there must be a session for another reason.
+    extra_peers : frozenset of ProcessId
+        The peers to which load staging needs a connection.
     """
 
     def __init__(
@@ -96,33 +95,33 @@ class Copies:
         self._incoming: dict[CopyId, Incoming] = {}
         self._outgoing: dict[CopyId, Outgoing] = {}
         self._ended: set[CopyId] = set()
-        """Copies that were sent and have arrived, of changes that are under way."""
+        """Completed outgoing transfers whose ring change is still in progress."""
         self._sessions: set[ProcessId] = set()
         self._asked: set[ProcessId] = set()
-        """With whom this process has asked for a session."""
+        """The peers to which this process has tried to connect."""
         self._try_at_s: dict[ProcessId, float] = {}
-        """When to ask whom for a session, of those with whom one is needed."""
+        """The time of the next connection attempt to each required peer."""
         self._is_behind = False
         self._to_say: list[Ready | DropChange] = []
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._reset: list[ProcessId] = []
         self._now_s = 0.0
 
-    # The configuration.
+    # Configuration changes.
 
     def begin(self, layout: StoreConfig) -> None:
-        """Begin with what the process owns, all of it empty; one that joins later owns nothing."""
+        """Queue the initial key ranges, which are empty. A process that joins later skips this."""
         self._layout = layout.owned_arcs(self.me), layout.wanted(self.me), layout.borders()
         self._put(Recut(*self._layout, is_first=True), -1)
 
     def follow(self, layout: StoreConfig, at: int, now_s: float) -> None:
-        """Take the configuration after a message at a position."""
+        """Start and end transfers according to the Config at log position `at`."""
         peers = self._peers()
         under_way = {CopyId(each.change, each.number): each for each in layout.transfers(self.me)}
         self._end(under_way, at)
         present = layout.owned_arcs(self.me), layout.wanted(self.me), layout.borders()
         before, self._layout = self._layout, present
-        # Whoever holds nothing, before and after, has nothing to cut.
+        # A standby has no ranges to update.
         if present != before and (present[1] or (before is not None and before[1])):
             self._put(Recut(*present), at)
         for copy, transfer in under_way.items():
@@ -136,7 +135,7 @@ class Copies:
                 self._reset.append(peer)
 
     def _end(self, under_way: dict[CopyId, Transfer], at: int) -> None:
-        """Let go of what has arrived, or is dropped."""
+        """Release the transfers that have completed or were dropped."""
         for copy in [known for known in self._incoming if known not in under_way]:
             del self._incoming[copy]
             self._put(EndCopy(copy), at)
@@ -173,26 +172,26 @@ class Copies:
             known.late = self._late(known.missing)
             self._put(TakeImage(copy, known.missing, at), at)
 
-    # Sessions with other storage processes.
+    # Connections to other storage processes.
 
     def _peers(self) -> set[ProcessId]:
-        """Give with whom there must be a session."""
+        """Return the peers to which a connection is required."""
         peers = {each.sender for each in self._incoming.values() if each.needs_session}
         return peers | {each.receiver for each in self._outgoing.values() if each.needs_session} | self.also
 
     def on_connected(self, peer: ProcessId) -> None:
-        """Fetch what this process is still to receive of another one."""
+        """Start or resume the transfers from a peer."""
         self._sessions.add(peer)
         self._try_at_s.pop(peer, None)
         if peer in self._asked and peer not in self._peers():
-            # It was asked for, and is not needed any more; if the other side needs it, it asks.
+            # Our attempt succeeded too late to be of use. The peer reconnects if it needs to.
             self._asked.discard(peer)
             self._reset.append(peer)
         for each in self._from(peer):
             self._to_send.append((peer, each.on_connected()))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Forget what was on its way, and ask for the session again if it is needed."""
+        """Discard the state of chunks in flight, and reconnect if necessary."""
         self._sessions.discard(peer)
         for outgoing in self._outgoing.values():
             if outgoing.receiver == peer:
@@ -200,31 +199,30 @@ class Copies:
         self.on_refused(peer, now_s)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Try again later, if the session is needed."""
+        """Schedule another connection attempt if the peer is still required."""
         for each in self._from(peer):
             each.on_disconnected(now_s)
         if self._dials(peer) and peer in self._peers():
             self._try_at_s[peer] = now_s + RECONNECT_S
 
     def _dials(self, peer: ProcessId) -> bool:
-        """Whether it is for this process to ask for the session: of a copy both ends know."""
+        """Return whether this side connects. A peer does not know that load staging needs it."""
         return peer > self.me or peer in self.also
 
     def _from(self, peer: ProcessId) -> Iterator[Incoming]:
-        """Give the copies that are fetched from a process."""
+        """Yield the transfers that are being fetched from a peer."""
         for each in self._incoming.values():
             if each.sender == peer and each.needs_session:
                 yield each
 
     def on_message(self, peer: ProcessId, message: CopyMessage, now_s: float) -> None:
-        """Take a message of the other side of a copy."""
         try:
             if isinstance(message, FetchParcels):
                 self._on_fetch(peer, message)
             else:
                 self._on_sent(peer, message, now_s)
         except ValueError:
-            # What is missing will not come in this session any more.
+            # The chunk sequence is broken; a new connection resumes it.
             self._reset.append(peer)
 
     def _on_fetch(self, peer: ProcessId, message: FetchParcels) -> None:
@@ -255,7 +253,7 @@ class Copies:
                     self._to_send.append((peer, incoming.fetch()))
 
     def ask(self, peer: ProcessId, message: AskCopies) -> None:
-        """Tell a client how the copies get on."""
+        """Answer a client's request for the progress of all transfers."""
         told = CopiesTold(
             message.request,
             tuple(each.progress(self._now_s) for each in self._incoming.values()),
@@ -263,7 +261,7 @@ class Copies:
         )
         self._to_send.append((peer, told))
 
-    # The engine's thread.
+    # Exchange with the scan thread.
 
     @property
     def is_idle(self) -> bool:
@@ -275,7 +273,7 @@ class Copies:
 
     @property
     def has_work(self) -> bool:
-        """Whether a cycle has something to do for copies."""
+        """Whether the transfers need a cycle."""
         return (
             self._is_behind
             or any(each.has_to_hand for each in self._incoming.values())
@@ -283,13 +281,13 @@ class Copies:
         )
 
     def take_work(self) -> tuple[tuple[Make, ...], tuple[Hand, ...]]:
-        """Give what the next cycle is to do for copies."""
+        """Return the chunks that the next cycle should export and import."""
         makes = tuple(each.make() for each in self._outgoing.values() if each.wants_make)
         hands = tuple(each.hand() for each in self._incoming.values() if each.has_to_hand)
         return makes, hands
 
     def on_executed(self, moved: Moved) -> None:
-        """Take what a cycle did for copies; what its writes did is kept already."""
+        """Process a cycle's transfer results. The outcomes of its writes must be cached already."""
         self._is_behind = moved.is_behind
         for image in moved.images:
             outgoing = self._outgoing.get(image.copy)
@@ -308,10 +306,10 @@ class Copies:
         if incoming is not None and incoming.on_state(state) and incoming.sender in self._sessions:
             self._to_send.append((incoming.sender, incoming.fetch()))
 
-    # A turn's end.
+    # Output at the end of an event loop turn.
 
     def flush(self, now_s: float, *, is_full: bool) -> None:
-        """Judge what time alone brings about, and whether this process has room for what it receives."""
+        """Send late chunks, repeat fetches, and report transfers as ready or aborted."""
         self._now_s = now_s
         for outgoing in self._outgoing.values():
             if outgoing.late:
@@ -324,22 +322,21 @@ class Copies:
                 self._to_send.append((each.sender, each.fetch()))
 
     def take_to_say(self) -> list[Ready | DropChange]:
-        """Give what is to be said in the order."""
+        """Return and clear the messages to submit to the log."""
         to_say, self._to_say = self._to_say, []
         return to_say
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
-        """Give what is to be sent."""
         to_send, self._to_send = self._to_send, []
         return to_send
 
     def take_to_reset(self) -> list[ProcessId]:
-        """Give the sessions that are to be ended."""
+        """Return and clear the peers to disconnect."""
         to_reset, self._reset = self._reset, []
         return to_reset
 
     def take_to_connect(self, now_s: float) -> list[ProcessId]:
-        """Give with whom a session is wanted."""
+        """Return the peers for which a connection attempt is due."""
         peers = self._peers()
         for peer in sorted(peers - self._sessions):
             if self._dials(peer):
@@ -347,13 +344,13 @@ class Copies:
         for peer in [each for each in self._try_at_s if each not in peers]:
             del self._try_at_s[peer]
         due = [peer for peer, try_at_s in self._try_at_s.items() if now_s >= try_at_s]
-        # The answer may be lost with the process that was to give it.
+        # The peer may fail without responding.
         self._try_at_s.update(dict.fromkeys(due, now_s + ANSWER_S))
         self._asked.update(due)
         return due
 
     def need(self, also: frozenset[ProcessId]) -> None:
-        """Learn with whom there must be a session for another reason, and end those that need not be."""
+        """Set the peers that load staging needs, and close the connections that become unused."""
         gone = self.also - also
         self.also = also
         if gone:
@@ -362,6 +359,6 @@ class Copies:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When there is something to do, if nothing happens before."""
+        """The time of the next connection attempt, retry or timeout."""
         copies_s = (each.wake_at_s for each in self._incoming.values())
         return earliest(*self._try_at_s.values(), *copies_s)

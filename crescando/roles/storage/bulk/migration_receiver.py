@@ -1,8 +1,10 @@
-"""The receiving side of one copy: parcels are fetched, handed to the engine's thread, and caught up with.
+"""The receiving side of one range transfer: fetches chunks and passes them to the scan thread.
 
-Rules of the file: parcels come in the order of their numbers, and in a new session they go on where
-they were. What is on its way or not taken in yet is bounded by a window. A copy is ready as
-soon as the engine holds all of it; that is said once, and so is that it shall be dropped.
+Invariants:
+
+- Chunks arrive in sequence; a new connection resumes at the first missing one.
+- A flow control window bounds the bytes that are in flight or not yet imported.
+- The receiver submits at most one verdict: `Ready` once the main engine holds all ranges, or `DropChange`.
 """
 
 from __future__ import annotations
@@ -21,30 +23,24 @@ from crescando.routing.control import DropChange, Ready
 from crescando.types import ProcessId, Scope
 
 ASK_AGAIN_S = 0.1
-"""When to ask a sender again that does not know the copy yet."""
+"""Delay before repeating a fetch from a sender that does not know the transfer yet."""
 
 
 class Incoming:
-    """One copy that this process receives.
-
-    Parameters
-    ----------
-    copy : CopyId
-    sender, receiver : ProcessId
-    scope, missing : Scope
-        What it is to hold, and what it lacked of it when the change began.
-    limits : StorageLimits
+    """One range transfer that this process receives.
 
     Attributes
     ----------
+    scope, missing : Scope
+        The ranges that the receiver must hold, and those that it lacked when the ring change began.
     has_begun : bool
-        Whether its area is to be opened, or is; see `areas`.
-    is_over : bool
-        Whether it was said to be ready, or to be dropped; nothing more is fetched.
+        Whether the step that opens its shadow engine has been queued.
+    has_verdict : bool
+        Whether `verdict` has returned a message.
     is_ready : bool
-        Whether that it is ready was ordered.
-    ask_at_s : float or None
-        When to ask the sender again.
+        Whether its `Ready` message is in the log.
+    retry_at_s : float or None
+        When to repeat the fetch.
     """
 
     def __init__(
@@ -71,67 +67,64 @@ class Incoming:
         self._to_hand: deque[Piece] = deque()
         self._late: deque[LoadStep] = deque()
         self._held: deque[int] = deque()
-        """The bytes of each piece that is here and not taken in."""
+        """The size of each chunk that has arrived and is not yet imported."""
         self._held_bytes = 0
         self._n_taken = 0
         self._is_handed = False
         self._fresh_bytes = 0
-        """What has come since the sender was last told how much may come."""
+        """Bytes received since the last grant of credit."""
         self._arrived_bytes = 0
         self._lonely_since_s: float | None = None
         self._began_s = 0.0
 
     @property
     def needs_session(self) -> bool:
-        """Whether it needs its sender."""
+        """Whether it needs a connection to the sender."""
         return self.has_begun and bool(self.missing) and not self.is_ready
 
     @property
     def is_whole(self) -> bool:
-        """Whether every parcel has arrived."""
+        """Whether every chunk has arrived."""
         return not self.missing or (self._head is not None and self._next == self._head.n_parcels)
 
-    # In a session.
+    # Exchange with the sender.
 
     def begin(self, now_s: float) -> None:
-        """Learn that the sender holds everything, from here on in the order."""
+        """Start the transfer: the sender holds all missing ranges from this log position on."""
         self.has_begun = True
         self._began_s = now_s
         self._lonely_since_s = now_s
 
     def on_connected(self) -> FetchParcels:
-        """Begin to fetch, or go on."""
+        """Return the request that starts or resumes the transfer."""
         self._lonely_since_s = None
         return self.fetch()
 
     def on_disconnected(self, now_s: float) -> None:
-        """Learn that the session has ended, or cannot be had."""
+        """Start the timeout for reaching the sender."""
         self.ask_at_s = None
         if self._lonely_since_s is None:
             self._lonely_since_s = now_s
 
     def fetch(self) -> FetchParcels:
-        """Ask for what is still to come."""
+        """Return a request that acknowledges the received chunks and grants credit for more."""
         self.ask_at_s = None
         self._fresh_bytes = 0
         credit = max(0, self._limits.copy_window_bytes - self._held_bytes)
         return FetchParcels(self.copy, self._next, credit)
 
     def on_unknown(self, now_s: float) -> None:
-        """Learn that the sender is not as far in the order."""
+        """Schedule a retry, because the sender has not reached the transfer's log position."""
         self.ask_at_s = now_s + ASK_AGAIN_S
 
     def on_head(self, head: CopyHead) -> None:
-        """Learn how much there is."""
+        """Record the size of the transfer."""
         self._head = head
 
     def on_parcel(self, parcel: Parcel) -> Outcomes | None:
-        """Take a parcel, if it is the next one; gives outcomes that it holds.
+        """Accept the next chunk, and return its write outcomes if it has any.
 
-        Raises
-        ------
-        ValueError
-            If one is missing before it.
+        A duplicate is ignored; a gap raises `ValueError`.
         """
         if self._head is None or parcel.number > self._next:
             raise ValueError(f"received chunk {parcel.number}, expected chunk {self._next}")
@@ -153,27 +146,27 @@ class Incoming:
     def _take_late(self, late: LateChunk) -> None:
         if late.payload:
             step = step_of(late.order, late.sender, late.number, late.position, (), late.payload)
-            # What is malformed is so for all.
+            # A malformed chunk fails on every replica, so it can be skipped.
             if isinstance(step, LoadStep):
                 self._late.append(step)
 
     @property
     def wants_more(self) -> bool:
-        """Whether the sender should be told that more may come, since much has."""
+        """Whether to grant more credit, because half a window has arrived since the last grant."""
         room = self._limits.copy_window_bytes - self._held_bytes
         return not self.is_whole and 2 * self._fresh_bytes >= self._limits.copy_window_bytes and room > 0
 
-    # To and from the engine's thread.
+    # Exchange with the scan thread.
 
     @property
     def has_to_hand(self) -> bool:
-        """Whether there is something for the area, which is open."""
+        """Whether the shadow engine is open and has chunks, or the end of the transfer, to receive."""
         if self._state is None or self.is_over or self._is_handed or not self.missing:
             return False
         return bool(self._to_hand) or self.is_whole
 
     def hand(self) -> Hand:
-        """Give the pieces that have come."""
+        """Return the received chunks as work for the scan thread."""
         pieces, late = tuple(self._to_hand), tuple(self._late)
         self._to_hand.clear()
         self._late.clear()
@@ -181,7 +174,7 @@ class Incoming:
         return Hand(self.copy, pieces, self._is_handed, late)
 
     def on_state(self, state: AreaState) -> bool:
-        """Learn how far the area is; says whether more may be fetched."""
+        """Record the shadow engine's progress, and return whether to grant more credit."""
         self._state = state
         freed = state.n_taken - self._n_taken
         self._n_taken = state.n_taken
@@ -190,7 +183,7 @@ class Incoming:
         return freed > 0 and not self.is_whole
 
     def verdict(self, now_s: float, *, is_full: bool) -> Ready | DropChange | None:
-        """Give what is to be said in the order: that it is ready, or that it shall be dropped; once."""
+        """Return `Ready` or `DropChange` to submit to the log, at most once."""
         if self.is_over:
             return None
         if self._state is not None and self._state.is_held and not (is_full and self.missing):
@@ -226,20 +219,19 @@ class Incoming:
 
     @property
     def _gives_up_at_s(self) -> float | None:
-        """When it waits for a session no more."""
+        """When to abort for lack of a connection."""
         if self._lonely_since_s is None or not self.needs_session or self.is_whole:
             return None
         return self._lonely_since_s + self._limits.copy_patience_s
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to look again, if nothing happens before; what was said once is not said again."""
+        """The time of the next retry or timeout."""
         if self.is_over or not self.needs_session:
             return None
         return earliest(self._gives_up_at_s, self.ask_at_s)
 
     def progress(self, now_s: float) -> CopyProgress:
-        """Tell how it gets on."""
         state, head = self._state, self._head
         stage, blocker = self._stage
         rows = 0 if state is None else state.n_rows
@@ -260,7 +252,7 @@ class Incoming:
 
     @property
     def _stage(self) -> tuple[str, str]:
-        """How far it is, and what it waits for."""
+        """The stage of the transfer and what blocks it, for progress reports."""
         if self._state is not None and self._state.is_held:
             return "ready", "" if self.is_over else "the other transfers of this change"
         if not self.has_begun:

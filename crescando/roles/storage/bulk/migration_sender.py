@@ -1,9 +1,10 @@
-"""The sending side of one copy: an image of the rows goes out in parcels, as the receiver asks for them.
+"""The sending side of one range transfer: streams a range snapshot as the receiver grants credit.
 
-Rules of the file: parcels are numbered, first the outcomes of writes, then chunks of loads that
-came after the image though they belong to it, then pieces of the image;
-equal numbers hold equal things for as long as the copy lasts. No more is on its way than
-the receiver allows, but for one parcel.
+Invariants:
+
+- Chunks are numbered in this order: write outcomes, load chunks that belong in the snapshot but arrived after
+  it was taken, then the snapshot's own chunks. A number always denotes the same content.
+- The bytes in flight exceed the receiver's credit by at most one chunk.
 """
 
 from __future__ import annotations
@@ -18,23 +19,16 @@ from crescando.types import ProcessId, Scope
 
 
 class Outgoing:
-    """One copy that this process sends.
-
-    Parameters
-    ----------
-    copy : CopyId
-    sender, receiver : ProcessId
-    scope : Scope
-        What the receiver is to hold.
-    missing : Scope
-        What it lacks of it, and is sent.
+    """One range transfer that this process sends.
 
     Attributes
     ----------
+    scope, missing : Scope
+        The ranges that the receiver must hold, and those that it lacks and is sent.
     has_begun : bool
-        Whether its image is to be taken, or is; see `areas`.
-    late : sequence of Late
-        Chunks of loads that the image will not have.
+        Whether the step that takes its snapshot has been queued.
+    late : sequence of PendingChunk
+        The load chunks that the snapshot lacks.
     """
 
     def __init__(
@@ -50,7 +44,7 @@ class Outgoing:
         self._outcomes: Sequence[Outcomes | Late] = ()
         self.late: Sequence[Late] = ()
         self._next: int | None = None
-        """What to send next; None before the receiver has asked in this session."""
+        """The number of the next chunk; None until the first fetch on this connection."""
         self._on_way: deque[tuple[int, int]] = deque()
         self._on_way_bytes = 0
         self._credit = 0
@@ -62,33 +56,27 @@ class Outgoing:
 
     @property
     def needs_session(self) -> bool:
-        """Whether it needs its receiver."""
+        """Whether it needs a connection to the receiver."""
         return self.has_begun
 
     def begin(self, now_s: float) -> None:
-        """Learn that this process holds everything, from here on in the order."""
+        """Start the transfer: this process holds all missing ranges from this log position on."""
         self.has_begun = True
         self._began_s = now_s
 
     def end_session(self) -> None:
-        """Learn that what was on its way is lost."""
+        """Forget the chunks in flight; the next fetch determines where to resume."""
         self._next = None
         self._on_way.clear()
         self._on_way_bytes = self._credit = 0
         self._is_headed = False
 
     def on_image(self, image: ImageTaken, outcomes: Sequence[Outcomes]) -> None:
-        """Take what there is to send."""
+        """Record the snapshot, and the write outcomes that are sent before it."""
         self._image, self._outcomes = image, (*outcomes, *self.late)
 
     def on_fetch(self, fetch: FetchParcels) -> None:
-        """Learn what has arrived, and how much more may be on its way.
-
-        Raises
-        ------
-        ValueError
-            If more has arrived than was sent.
-        """
+        """Process an acknowledgement with new credit; raises `ValueError` if it covers unsent chunks."""
         if self._next is None:
             self._next = fetch.next
         elif fetch.next > self._next:
@@ -98,7 +86,7 @@ class Outgoing:
         self._credit = fetch.credit
 
     def messages(self) -> Iterator[CopyHead | Parcel]:
-        """Give what can be sent without the engine's thread."""
+        """Yield the header, outcomes and late load chunks, which do not need the scan thread."""
         image = self._image
         if image is None or self._next is None:
             return
@@ -110,7 +98,7 @@ class Outgoing:
             content = self._outcomes[self._next]
             if isinstance(content, Late):
                 if content.content is None:
-                    # Its bytes are on their way here.
+                    # This process is still fetching the chunk itself.
                     break
                 yield self._sent(Parcel(self.copy, self._next, content.content))
             else:
@@ -118,20 +106,20 @@ class Outgoing:
 
     @property
     def wants_make(self) -> bool:
-        """Whether the engine's thread is to make more pieces of the image."""
+        """Whether the scan thread should export more chunks of the snapshot."""
         image = self._image
         if image is None or self._next is None or self._is_making:
             return False
         return 0 <= self._next - len(self._outcomes) < image.n_pieces and self._on_way_bytes < self._credit
 
     def make(self) -> Make:
-        """Give what it is to make."""
+        """Return a request for as many chunks as the credit allows."""
         assert self._next is not None
         self._is_making = True
         return Make(self.copy, self._next - len(self._outcomes), self._credit - self._on_way_bytes)
 
     def on_made(self, made: Made) -> Iterator[Parcel]:
-        """Send pieces; those of a session that ended meanwhile are made anew."""
+        """Yield exported chunks to send, unless a reconnection has changed the next chunk number."""
         self._is_making = False
         if self._next != len(self._outcomes) + made.first:
             return
@@ -149,7 +137,6 @@ class Outgoing:
         return parcel
 
     def progress(self, now_s: float) -> CopyProgress:
-        """Tell how it gets on."""
         image = self._image
         stage, blocker = self._stage
         return CopyProgress(
@@ -169,7 +156,7 @@ class Outgoing:
 
     @property
     def _stage(self) -> tuple[str, str]:
-        """How far it is, and what it waits for."""
+        """The stage of the transfer and what blocks it, for progress reports."""
         if not self.has_begun:
             return "queued", "this process has not yet received the range from an earlier change"
         if self._image is None:

@@ -1,13 +1,15 @@
-"""What a storage process's scanning thread keeps of copies: images that it sends, areas that it fills.
+"""The scan thread's side of range transfers: exports range snapshots and fills shadow engines.
 
-Rules of the file: everything here belongs to the thread that executes, and is touched nowhere
-else. An *area* is an engine beside the main one that holds the rows of one incoming copy. From
-the place in the order at which it is opened, whatever changes anything in the main engine is
-noted in its log. When all rows have been taken in, the log is executed on it, some of it after
-each cycle; as soon as nothing is left the main engine adopts the area, and from then on one
-pass does both. So each operation is executed once on each row: on a row that came before
-the place it is in the copy, on one that came after it is in the log, or the row is the main
-engine's by then. Work is bounded in each cycle, so that serving goes on.
+A *shadow engine* collects the rows of one incoming transfer. From the log position at which it opens, every
+change to the main engine is also appended to its *replay log*. Once all chunks are imported, part of that log
+is replayed after each cycle. When the log is empty, the main engine adopts the rows.
+
+Invariants:
+
+- Each write is applied to each row exactly once: by the sender before its snapshot, by replay, or by the main
+  engine after adoption.
+- The work per cycle is bounded, so that the process keeps serving.
+- Only the scan thread changes this state.
 """
 
 from __future__ import annotations
@@ -35,8 +37,8 @@ T = TypeVar("T")
 _READ = Kind.READ
 
 REPLAYS_MIN = 2
-"""Batches of the log that are executed after each cycle at least, each as large as a cycle may
-be: a cycle adds no more than one, so the log becomes shorter whatever is sent."""
+"""Minimum number of batches replayed after each cycle. A cycle adds at most one, so the log always shrinks.
+"""
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +49,7 @@ class TableChange:
     after: TableSchema | None
 
     def carry_out(self, engine: Engine) -> None:
-        """Tell an engine."""
+        """Create, drop or alter the table."""
         if self.before is None and self.after is not None:
             engine.create_table(self.after)
         elif self.after is None and self.before is not None:
@@ -58,18 +60,18 @@ class TableChange:
 
 @dataclass(frozen=True, slots=True)
 class Recut:
-    """The layout changes: arcs end where they may not be cut later, and what is not wanted is deleted.
+    """Set the engine's key ranges after a ring change, and delete the rows outside them.
 
     Attributes
     ----------
     owned : Scope
-        What the process owns from here on.
+        The ranges that the process owns from this position on.
     wanted : Scope
-        That, and what it is to own; kept as far as it is held.
+        Those, and the ranges that it is receiving. Rows in them are kept.
     borders : tuple of int
-        Where arcs begin.
+        The ring positions at which ranges are split, so that they can later be moved whole.
     is_first : bool
-        Whether the process begins with this: what it owns is there, and empty.
+        Whether these are the initial ranges, which need no transfer.
     """
 
     owned: Scope
@@ -80,7 +82,7 @@ class Recut:
 
 @dataclass(frozen=True, slots=True)
 class OpenArea:
-    """The process is to receive a copy, of which it lacks some ranges."""
+    """Open a shadow engine for the `missing` ranges of an incoming transfer, at log position `at`."""
 
     copy: CopyId
     scope: Scope
@@ -91,7 +93,7 @@ class OpenArea:
 
 @dataclass(frozen=True, slots=True)
 class TakeImage:
-    """The process is to send the rows of some ranges, as they are at this place."""
+    """Take the range snapshot for an outgoing transfer, at log position `at`."""
 
     copy: CopyId
     scope: Scope
@@ -100,18 +102,18 @@ class TakeImage:
 
 @dataclass(frozen=True, slots=True)
 class EndCopy:
-    """A copy has arrived, or shall not; nothing is kept of it but what was adopted."""
+    """Release the snapshot or shadow engine of a completed or dropped transfer. Adopted rows stay."""
 
     copy: CopyId
 
 
 Barrier = TableChange | Recut | OpenArea | TakeImage | EndCopy
-"""What changes an engine between two operations, at its place in the order."""
+"""A change to the engine that runs between two operations, at its log position."""
 
 
 @dataclass(frozen=True, slots=True)
 class Make:
-    """Make some pieces of an image, from one on, as long as they take no more than some bytes."""
+    """Export a snapshot's chunks from index `first` on, until they reach `bytes_max`."""
 
     copy: CopyId
     first: int
@@ -120,7 +122,7 @@ class Make:
 
 @dataclass(frozen=True, slots=True)
 class Hand:
-    """Take some pieces into an area, and chunks of loads that belong to it and came after its image."""
+    """Import chunks into a shadow engine; `late` are load chunks that the sender's snapshot lacked."""
 
     copy: CopyId
     pieces: tuple[Piece, ...]
@@ -130,7 +132,7 @@ class Hand:
 
 @dataclass(frozen=True, slots=True)
 class ImageTaken:
-    """There is something to send, with all the writes below a position in it."""
+    """The size of a range snapshot, which contains all writes before log position `at`."""
 
     copy: CopyId
     at: int
@@ -141,7 +143,7 @@ class ImageTaken:
 
 @dataclass(frozen=True, slots=True)
 class Made:
-    """Pieces that were asked for, from the first one on."""
+    """The result of `ExportChunks`."""
 
     copy: CopyId
     first: int
@@ -150,16 +152,16 @@ class Made:
 
 @dataclass(frozen=True, slots=True)
 class AreaState:
-    """How far an incoming copy is.
+    """The progress of an incoming transfer.
 
     Attributes
     ----------
-    n_taken, n_rows : int
-        Pieces taken in, and their rows.
+    n_imported, n_rows : int
+        The imported chunks and their rows.
     log_bytes, n_logged : int
-        What is to be executed yet, in bytes and steps.
+        The size of the replay log, in bytes and entries.
     is_held : bool
-        Whether the main engine holds all of its ranges, and executes what comes on them.
+        Whether the main engine holds all ranges of the transfer.
     refusal : str
         Why the engine cannot receive the transfer, if it cannot.
     """
@@ -175,20 +177,18 @@ class AreaState:
 
 @dataclass(frozen=True, slots=True)
 class Moved:
-    """What came of the copies' work in one cycle.
+    """The result of one cycle's work on transfers.
 
     Attributes
     ----------
-    images : tuple of ImageTaken
-    made : tuple of Made
-    states : tuple of AreaState
-        Of every incoming copy.
+    states : tuple of ShadowState
+        One for each incoming transfer.
     replayed : tuple of Results
-        What the logs' writes did.
+        The outcomes of replayed writes.
     is_behind : bool
-        Whether there is more to do at once.
+        Whether work remains for another cycle.
     n_bytes : int
-        What all that takes.
+        The memory of incoming transfers, if it was measured.
     """
 
     images: tuple[ImageTaken, ...] = ()
@@ -201,7 +201,7 @@ class Moved:
 
 @dataclass(slots=True)
 class _Logged:
-    """Writes that the main engine has executed together, or what changed it."""
+    """An entry of a replay log: writes that were executed together, or a change of tables or ranges."""
 
     work: tuple[Entry, ...] | TableChange | Recut
     n_operations: int = 0
@@ -210,12 +210,12 @@ class _Logged:
 
 @dataclass(slots=True)
 class _Area:
-    """One incoming copy."""
+    """The shadow engine, replay log and pending chunks of one incoming transfer."""
 
     scope: Scope
     missing: Scope
     engine: Engine | None
-    """None as soon as there is nothing to fill any more."""
+    """None after adoption, or if no shadow engine was opened."""
     log: deque[_Logged] = field(default_factory=deque)
     log_bytes: int = 0
     pieces: deque[Piece] = field(default_factory=deque)
@@ -227,34 +227,21 @@ class _Area:
 
     @property
     def is_idle(self) -> bool:
-        """Whether it waits for more pieces."""
+        """Whether it has no work, because it is waiting for chunks or has no engine."""
         return self.engine is None or not (self.pieces or self.is_whole)
 
     def note(self, logged: _Logged) -> None:
-        """Note what the main engine has executed."""
+        """Append to the replay log, unless there is no shadow engine."""
         if self.engine is not None:
             self.log.append(logged)
             self.log_bytes += logged.n_bytes
 
 
 class Budget:
-    """How long one cycle may work on copies.
+    """The time that one cycle may spend on transfers, or on reads of pins.
 
-    A piece may take longer than there is time: what one cycle takes too much is owed, and
-    the next ones do less.
-
-    Parameters
-    ----------
-    clock : callable or None
-        Gives seconds; without one every copy advances by one step.
-    seconds : float
-    owed_s : float
-        What cycles before took too much.
-
-    Attributes
-    ----------
-    n_pieces : int
-        Pieces that were made or taken in.
+    A step can overrun the budget. The excess, `owed_s`, is deducted from the following cycles. Without a
+    clock, each job advances by one step.
     """
 
     def __init__(self, clock: Callable[[], float] | None, seconds: float, owed_s: float = 0.0) -> None:
@@ -265,11 +252,11 @@ class Budget:
         self.n_pieces = 0
 
     def allows(self, *, is_first: bool) -> bool:
-        """Whether there is time for a piece, the first one of its copy or a further one."""
+        """Return whether there is time for a step; `is_first` if it is the job's first in this cycle."""
         return is_first if self._clock is None else self._spent_s < self._seconds
 
     def spend(self, step: Callable[[], T]) -> T:
-        """Make a piece, or take it in."""
+        """Run a step and charge its time."""
         self.n_pieces += 1
         if self._clock is None:
             return step()
@@ -280,17 +267,17 @@ class Budget:
 
     @property
     def is_left(self) -> bool:
-        """Whether there is time for more of a log than was to be done in any case."""
+        """Whether there is time to replay more than `REPLAYS_MIN` batches."""
         return self._clock is not None and self._clock() < self._begin_s + self._seconds
 
     @property
     def owed_s(self) -> float:
-        """What was taken too much."""
+        """The time spent beyond the budget."""
         return max(0.0, self._spent_s - self._seconds)
 
 
 class Areas:
-    """The images and areas of one engine, whose change logs move with its rows."""
+    """The range snapshots and shadow engines of one main engine. Feeds' change logs move with the rows."""
 
     def __init__(self, feeds: Feeds | None = None) -> None:
         self.feeds = feeds or Feeds(StorageLimits())
@@ -310,10 +297,10 @@ class Areas:
         """The key ranges in the main engine."""
         return self._held
 
-    # In the order.
+    # Steps in log order.
 
     def carry_out(self, step: Barrier, engine: Engine) -> None:
-        """Do what is to be done between two operations."""
+        """Execute a step between two operations."""
         match step:
             case TableChange():
                 step.carry_out(engine)
@@ -345,7 +332,7 @@ class Areas:
                     sent.close()
 
     def note(self, entries: Sequence[Entry], n_bytes: int) -> None:
-        """Note what the main engine has executed in one go."""
+        """Append the writes that the main engine has just executed to every replay log."""
         if not self._areas or all(area.engine is None for area in self._areas.values()):
             return
         writes = tuple(writes_of(entries))
@@ -367,10 +354,10 @@ class Areas:
         engine.set_arcs(cut(held, step.borders))
         self._note(_Logged(step))
 
-    # After a cycle's operations.
+    # Work after a cycle's operations.
 
     def budget(self, clock: Callable[[], float] | None, seconds: float, *, is_shared: bool) -> Budget:
-        """Give how long a cycle may work on copies; what is owed is owed to operations beside them."""
+        """Return a cycle's budget. Earlier overruns count only if the cycle is shared with operations."""
         return Budget(clock, seconds, self._owed_s if is_shared else 0.0)
 
     def advance(
@@ -382,23 +369,14 @@ class Areas:
         operations_max: int,
         weighs: bool,
     ) -> Moved:
-        """Work on the copies for a while.
+        """Export, import and replay until the budget is spent.
 
-        Parameters
-        ----------
-        engine : Engine
-            The main one.
-        makes : iterable of Make
-        hands : iterable of Hand
-        budget : Budget
-        operations_max : int
-            As many as one cycle may have.
-        weighs : bool
-            Whether to tell what is held.
+        `engine` is the main engine, and `operations_max` the limit of a replayed batch. With `measures`, the
+        result includes the memory use.
         """
         for hand in hands:
             area = self._areas.get(hand.copy)
-            # Of a copy that ended meanwhile nothing is kept.
+            # The transfer may have ended meanwhile.
             if area is not None:
                 area.pieces.extend(hand.pieces)
                 area.late.extend(hand.late)
@@ -406,14 +384,14 @@ class Areas:
         made: list[Made] = []
         replayed: list[Results] = []
         busy: list[Make | _Area] = [*makes, *(area for area in self._areas.values() if not area.is_idle)]
-        # Each, sending or receiving, has its turn to be the first: there may be no time for more.
+        # Rotate the first job, because there may be no time for a second.
         start = self._turn % len(busy) if busy else 0
         for work in busy[start:] + busy[:start]:
             if isinstance(work, Make):
                 made.append(Made(work.copy, work.first, self._make(work, budget)))
             else:
                 replayed += self._advance(work, engine, budget, operations_max)
-        # Cycles in which there was time for nothing are nobody's turn.
+        # A cycle that had no time for any step does not use up a turn.
         self._turn += bool(budget.n_pieces)
         self._owed_s = budget.owed_s
         images, self._taken = tuple(self._taken), []
@@ -444,7 +422,7 @@ class Areas:
         return tuple(pieces)
 
     def _advance(self, area: _Area, engine: Engine, budget: Budget, operations_max: int) -> Iterable[Results]:
-        """Take in, or catch up, and adopt what has caught up."""
+        """Import pending chunks, then replay the log, and adopt the rows once it is empty."""
         beside = area.engine
         assert beside is not None
         is_first = True
@@ -462,7 +440,7 @@ class Areas:
             return ()
         replayed: list[Results] = []
         while area.late:
-            # As if they had been in the image: before everything that came behind it.
+            # These belong in the snapshot, so they precede the replay log.
             replayed += beside.execute((area.late.popleft(),))
         n_batches = 0
         while area.log and (n_batches < REPLAYS_MIN or budget.is_left):
@@ -492,7 +470,7 @@ def _bytes_of(area: _Area) -> int:
 
 
 def _replay(area: _Area, engine: Engine, operations_max: int) -> list[Results]:
-    """Execute what comes first in the log: operations that share a pass, and what changes the engine."""
+    """Replay the next batch of writes, and any changes of tables or ranges before it."""
     batch: list[Entry] = []
     n_operations = 0
     while area.log:
@@ -514,7 +492,7 @@ def _replay(area: _Area, engine: Engine, operations_max: int) -> list[Results]:
 
 
 def writes_of(entries: Iterable[Entry]) -> Iterable[Entry]:
-    """Give what changes anything of what was executed, in the same order."""
+    """Yield the entries that are not reads, in order."""
     for entry in entries:
         if isinstance(entry, Interleaved):
             yield from writes_of(entry.split())

@@ -1,9 +1,10 @@
-"""What a storage process's scanning thread keeps of pinned snapshots: tables as they were, and reads of them.
+"""The scan thread's side of pins: takes table snapshots and reads them page by page.
 
-Rules of the file: everything here belongs to the thread that executes, and is touched nowhere
-else. A table is pinned between two operations, at the place of its message in the order. Reads are done in
-steps, behind the operations of a cycle and for a bounded time, so that serving goes on; a
-read that goes on finds again what it has found, as long as there is room for that.
+Invariants:
+
+- A pin is taken between two operations, at its log position.
+- Reads advance in steps after a cycle's operations, within a time budget, so that the process keeps serving.
+- Only the scan thread changes this state.
 """
 
 from __future__ import annotations
@@ -20,28 +21,20 @@ from crescando.roles.storage.bulk.migration_worker import Budget
 from crescando.types import ProcessId, Scope
 
 PIECE_BYTES = 4 << 20
-"""About what is given at a time."""
+"""Approximate size of one reply."""
 
 READS_MAX = 64
-"""Reads whose rows are kept found; whoever goes on with another one has them found again."""
+"""Number of reads whose matches are cached between pages. An evicted read scans again."""
 
 TURNS_MAX = READS_MAX // 2
-"""Questions that take turns; the others wait, lest each of them lets go of what the next has found."""
+"""Number of fetches that take turns. The others wait, so that fetches do not evict each other's reads."""
 
 
 @dataclass(frozen=True, slots=True)
 class TakePin:
-    """Pin tables at this place in the order.
+    """Pin tables at log position `at`, where this process owns the ranges `owned`.
 
-    Attributes
-    ----------
-    pin : PinId
-    tables : tuple of int
-    owned : Scope
-        The arcs that the process owns here.
-    at : int
-    bytes_max : int
-        If pins keep more in memory by now, this one is refused.
+    The pin is refused if existing pins already retain more than `bytes_max`.
     """
 
     pin: PinId
@@ -53,17 +46,7 @@ class TakePin:
 
 @dataclass(frozen=True, slots=True)
 class Fetching:
-    """Somebody wants rows of a pinned table.
-
-    Attributes
-    ----------
-    asker : ProcessId
-    request : int
-    fetch : Fetch
-    shape : Shape
-    parameters : tuple
-        As decoded.
-    """
+    """A client's request for a page of a pinned table, with its decoded shape and parameters."""
 
     asker: ProcessId
     request: int
@@ -74,16 +57,14 @@ class Fetching:
 
 @dataclass(frozen=True, slots=True)
 class PinsDone:
-    """What a cycle did for pins.
+    """The result of one cycle's work on pins.
 
     Attributes
     ----------
-    taken : tuple of (PinId, Holding or PinFault)
-    given : tuple of (Fetching, PinAnswer)
     is_behind : bool
-        Whether there is more to do at once.
+        Whether work remains for another cycle.
     n_bytes : int
-        What reads under way keep.
+        The memory of the reads in progress.
     """
 
     taken: tuple[tuple[PinId, Holding | PinFault], ...] = ()
@@ -98,7 +79,7 @@ _Key = tuple[PinId, bytes, bytes, tuple[int, int], int]
 
 
 class PinnedImages:
-    """The pinned tables of one engine, and the reads of them."""
+    """The pinned tables of one engine and the reads in progress on them."""
 
     def __init__(self) -> None:
         self._pins: dict[PinId, PinnedTables] = {}
@@ -107,10 +88,10 @@ class PinnedImages:
         self._taken: list[tuple[PinId, Holding | PinFault]] = []
         self._owed_s = 0.0
 
-    # In the order.
+    # Steps in log order.
 
     def take(self, step: TakePin, engine: Engine) -> None:
-        """Pin tables as they are now."""
+        """Take a snapshot of the tables, and record their sizes or the refusal."""
         held = engine.statistics()["pinned_bytes"] if self._pins else 0
         if held > step.bytes_max:
             text = (
@@ -134,10 +115,10 @@ class PinnedImages:
         )
         self._taken.append((step.pin, holding))
 
-    # Behind a cycle's operations.
+    # Work after a cycle's operations.
 
     def end(self, pin: PinId) -> None:
-        """Let go of a pin, if it is there."""
+        """Release a pin and its reads, if it exists."""
         tables = self._pins.pop(pin, None)
         if tables is not None:
             tables.close()
@@ -152,7 +133,7 @@ class PinnedImages:
         *,
         is_shared: bool,
     ) -> tuple[tuple[Fetching, PinAnswer], ...]:
-        """Work on reads for a while; gives what is answered."""
+        """Advance the fetches in turn for about `seconds`, and return the completed ones."""
         self._jobs.extend(fetches)
         budget = Budget(clock, seconds, self._owed_s if is_shared else 0.0)
         given: list[tuple[Fetching, PinAnswer]] = []
@@ -169,7 +150,7 @@ class PinnedImages:
         return tuple(given)
 
     def _work_on(self, job: Fetching, budget: Budget) -> PinAnswer | None:
-        """Do some steps of a read; gives the answer if there is one by then."""
+        """Advance one fetch; return its reply, or None if the budget ran out first."""
         fetch = job.fetch
         key = fetch.pin, fetch.shape, fetch.parameters, fetch.key_range, fetch.n_strips
         try:
@@ -202,7 +183,7 @@ class PinnedImages:
         return read
 
     def take_taken(self) -> tuple[tuple[PinId, Holding | PinFault], ...]:
-        """Give what was pinned since the last call."""
+        """Return the results of `take` since the last call."""
         taken, self._taken = self._taken, []
         return tuple(taken)
 
@@ -213,28 +194,18 @@ class PinnedImages:
 
     @property
     def is_behind(self) -> bool:
-        """Whether some read waits for more steps."""
+        """Whether a fetch is unfinished."""
         return bool(self._jobs)
 
     @property
     def n_bytes(self) -> int:
-        """What reads under way keep."""
+        """The memory of the reads in progress."""
         return sum(read.n_bytes for read in self._reads.values())
 
 
 @dataclass(slots=True)
 class PinWork:
-    """What a cycle is to do for pins, behind its operations.
-
-    Attributes
-    ----------
-    images : PinnedImages
-        Where the thread keeps what it has of them.
-    ends : tuple of PinId
-    fetches : tuple of Fetching
-    target_s : float
-        How long it may take if there are no operations.
-    """
+    """A cycle's work on pins: releases, then fetches for at most `target_s`."""
 
     images: PinnedImages = field(default_factory=PinnedImages)
     ends: tuple[PinId, ...] = ()
@@ -242,14 +213,7 @@ class PinWork:
     target_s: float = 0.0
 
     def run(self, clock: Callable[[], float] | None, allowed_s: float | None) -> PinsDone:
-        """Do it; called by the driver.
-
-        Parameters
-        ----------
-        clock : callable or None
-        allowed_s : float or None
-            How long it may take beside operations; None if there were none.
-        """
+        """Do the work. `allowed_s` further limits its time; it is None if the cycle had no operations."""
         images = self.images
         if images.is_idle and not self.fetches:
             return _NOTHING_DONE

@@ -1,11 +1,14 @@
-"""The pinned snapshots of one storage process: how long each is kept, and who asks for what.
+"""Manage the pins (retained table snapshots) of one storage process and the requests to read them.
 
-Rules of the file: a pin comes in the order and is taken at its own place, between the operations before
-and those behind (`pinning`); so whoever owns a range then has the same rows of it, whatever
-moves later. It is kept until its lease is over by this process's own clock, until somebody
-releases it, or until its memory is needed: at the watermark the oldest pin goes, as long as
-pins keep anything from being freed, rather than the process. What was kept, and is not any more, is
-never answered from. A process that does not know a pin says so at once.
+This is the event loop's side; `pin_worker` is the scan thread's.
+
+Invariants:
+
+- A pin is taken at its log position, so all owners of a range at that position have the same rows, whatever
+  moves later.
+- A pin lasts until it is released or its lease expires by this process's clock. Above the memory watermark,
+  pins are evicted, oldest first, while they retain any memory.
+- No rows are sent from a pin that has ended. A request for an unknown pin fails at once.
 """
 
 from __future__ import annotations
@@ -44,32 +47,32 @@ from crescando.scopes import covers, merged
 from crescando.types import ProcessId
 
 ENDED_MAX = 1024
-"""Pins of which it is remembered why they are over."""
+"""Number of ended pins for which the reason is remembered."""
 
 FETCHES_MAX, FETCHES_OF_ONE_MAX = 256, 8
-"""Questions for rows that may wait, of all clients and of one: the answers fit into one session."""
+"""Limits on queued fetches, in total and per client. One client's replies must fit its connection's buffer.
+"""
 
 WAITING_MAX = 256
-"""Questions that may wait for a pin to be taken."""
+"""Limit on the requests that wait for one pin to be taken."""
 
 CLOSED = "it was closed"
 
 
 @dataclass(slots=True)
 class _Pin:
-    """One pin that is kept, or is to be taken.
+    """A pin that has been delivered and has not ended.
 
     Attributes
     ----------
-    until_s : float
     lease_s : float
-        How long its lease was when it was given last.
+        The length of its latest lease, which ends at `until_s`.
     absent : tuple of int
         The pinned tables that this process does not store.
-    holding : Holding or None
-        None until it is taken.
-    waiting : list of (ProcessId, int, PinQuestion)
-        What is asked of it before.
+    holding
+        None until the scan thread has taken the pin.
+    waiting : list
+        The client, number and body of each request that arrived before then.
     """
 
     until_s: float
@@ -80,17 +83,14 @@ class _Pin:
 
 
 class Pins:
-    """The pinned snapshots at one storage process.
+    """The pins of one storage process.
 
     Parameters
     ----------
-    me : ProcessId
-    limits : StorageLimits
-        `pins` and `pinned_bytes` are asked for.
     put : callable
-        Lets a step of the engine wait behind everything delivered, and takes its position.
+        Queues an engine step, with its log position, after everything delivered.
     shape_of : callable
-        Gives the shape of an encoding; None if it is malformed.
+        Decodes a shape; returns None if it is malformed.
     """
 
     def __init__(
@@ -110,22 +110,22 @@ class Pins:
         """Oldest first."""
         self._ended: OrderedDict[PinId, str] = OrderedDict()
         self._ends: list[PinId] = []
-        """What the thread is still to let go of."""
+        """The pins that the scan thread has yet to release."""
         self._fetches: list[Fetching] = []
         self._n_open: dict[ProcessId, int] = {}
-        """How many questions for rows of each client the thread has, or is to get."""
+        """The number of unanswered fetches per client."""
         self._to_send: list[tuple[ProcessId, PinAnswered]] = []
         self._is_behind = False
         self._keeps_bytes = True
-        """Whether pins keep anything from being freed, as far as is known."""
+        """Whether pins retained any memory at the last measurement."""
 
     def __len__(self) -> int:
         return len(self._pins)
 
-    # In the order.
+    # Log messages.
 
     def follow(self, message: Message, config: StoreConfig, at: int, now_s: float) -> None:
-        """Take a configuration message at a position, with the configuration after it: it may be a pin."""
+        """Queue a new pin if the configuration message at log position `at` requests one."""
         body = decode_control(message.payload)
         pin = PinId(message.sender, message.number)
         if not isinstance(body, Pin) or pin in self._ended:
@@ -143,17 +143,17 @@ class Pins:
         owned = config.owned_arcs(self.me)
         self._put(TakePin(pin, tables, owned, at, self._limits.pinned_bytes), at)
 
-    # Questions.
+    # Client requests.
 
     def on_message(self, peer: ProcessId, message: AskPinned, now_s: float) -> None:
-        """Take a question; each is answered once."""
+        """Handle a request; each gets one reply."""
         self._expire(now_s)
         question, pin = message.question, message.question.pin
         known = self._pins.get(pin)
         if isinstance(question, Release):
             self._end(pin, CLOSED)
         elif known is not None and known.holding is None:
-            # Its place in the order was not reached yet by whoever executes.
+            # The scan thread has not reached the pin's log position yet.
             if len(known.waiting) < WAITING_MAX:
                 known.waiting.append((peer, message.request, question))
             else:
@@ -178,7 +178,7 @@ class Pins:
                 self._fetch(peer, message.request, question, known.holding)
 
     def _fetch(self, peer: ProcessId, request: int, fetch: Fetch, holding: Holding) -> None:
-        """Let the thread find and give rows, if this process had them all."""
+        """Validate a fetch and queue it for the scan thread."""
         if not covers(merged(holding.arcs), (fetch.key_range,)):
             fault = PinFault(
                 "unknown", f"{self.me} did not own {fetch.key_range} at position {holding.position}"
@@ -209,7 +209,7 @@ class Pins:
             self._n_open[client] = n_open
 
     def end_session(self, peer: ProcessId) -> None:
-        """Forget what a client has asked, which will ask again."""
+        """Drop a disconnected client's requests; it will repeat them."""
         n_fetches = len(self._fetches)
         self._fetches = [each for each in self._fetches if each.asker != peer]
         self._count(peer, len(self._fetches) - n_fetches)
@@ -221,7 +221,7 @@ class Pins:
         self._to_send.append((peer, PinAnswered(request, answer)))
 
     def _fault(self, pin: PinId) -> PinFault:
-        """Say why a pin is not kept here."""
+        """Return the error for a pin that has ended or is unknown."""
         ended = self._ended.get(pin)
         if ended is not None:
             return PinFault("over", f"{self.me}: {ended}")
@@ -230,10 +230,10 @@ class Pins:
             f"{self.me} does not have the pin: the process started or restarted after it was created",
         )
 
-    # The end of a pin.
+    # Ending pins.
 
     def _end(self, pin: PinId, why: str) -> None:
-        """Let go of a pin, or never take it."""
+        """Release a pin, or prevent it from being taken if it has not been delivered yet."""
         known = self._pins.pop(pin, None)
         if known is not None:
             self._ends.append(pin)
@@ -249,19 +249,18 @@ class Pins:
             self._ended.popitem(last=False)
 
     def _expire(self, now_s: float) -> None:
-        """End the pins whose lease is over."""
         for pin in [pin for pin, known in self._pins.items() if now_s >= known.until_s]:
             self._end(pin, f"its lease of {self._pins[pin].lease_s:g} s expired")
 
     def relieve(self, *, all_of_them: bool = False) -> bool:
-        """End the oldest pin since its memory is needed, if pins keep any; says whether there was one."""
+        """End the oldest pin, or all, if pins retain memory. Return whether any ended."""
         if not self._pins or not self._keeps_bytes:
             return False
         for pin in list(self._pins) if all_of_them else [next(iter(self._pins))]:
             self._end(pin, "it was released to free memory")
         return True
 
-    # The engine's thread.
+    # Exchange with the scan thread.
 
     @property
     def is_idle(self) -> bool:
@@ -270,17 +269,17 @@ class Pins:
 
     @property
     def has_work(self) -> bool:
-        """Whether a cycle has something to do for pins."""
+        """Whether the pins need a cycle."""
         return self._is_behind or bool(self._fetches or self._ends)
 
     def take_work(self) -> PinWork:
-        """Give what the next cycle is to do for pins."""
+        """Return the work for the next cycle."""
         fetches, self._fetches = tuple(self._fetches), []
         ends, self._ends = tuple(self._ends), []
         return PinWork(self._images, ends, fetches, self._limits.pinned_s)
 
     def on_executed(self, done: PinsDone, pinned_bytes: int | None, now_s: float) -> None:
-        """Take what a cycle did for pins, and what is in memory for them only, if that was looked at."""
+        """Process a cycle's results. `pinned_bytes` is the memory that only pins retain, if measured."""
         self._is_behind = done.is_behind
         if pinned_bytes is not None:
             self._keeps_bytes = pinned_bytes > 0
@@ -290,14 +289,14 @@ class Pins:
             self._on_taken(pin, taken, now_s)
         for job, answer in done.given:
             self._count(job.asker, -1)
-            # What was over before it could be sent is not shown.
+            # The pin may have ended while the cycle ran.
             is_over = job.fetch.pin not in self._pins
             self._answer(job.asker, job.request, self._fault(job.fetch.pin) if is_over else answer)
 
     def _on_taken(self, pin: PinId, taken: Holding | PinFault, now_s: float) -> None:
         known = self._pins.get(pin)
         if known is None:
-            # It was over before its place was reached, and has been taken all the same.
+            # The pin ended before the scan thread took it, so it must be released again.
             self._ends.append(pin)
             return
         if isinstance(taken, PinFault):
@@ -308,15 +307,15 @@ class Pins:
         for peer, request, question in waiting:
             self.on_message(peer, AskPinned(request, question), now_s)
 
-    # A turn's end.
+    # Output at the end of an event loop turn.
 
     def take_to_send(self, now_s: float) -> list[tuple[ProcessId, Any]]:
-        """Give what is to be sent."""
+        """Expire leases, then return and clear the replies."""
         self._expire(now_s)
         to_send, self._to_send = self._to_send, []
         return list(to_send)
 
     @property
     def wake_at_s(self) -> float | None:
-        """When the first lease is over."""
+        """When the first lease expires."""
         return earliest(*(known.until_s for known in self._pins.values()))

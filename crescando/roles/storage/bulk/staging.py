@@ -1,12 +1,16 @@
-"""The atomic loads at one storage process: bytes that come beside the order, and steps for the engine.
+"""Match the chunks of bulk loads with their log entries, and queue them for the engine.
 
-Rules of the file: bytes wait here for their order, within a budget and not for ever; an order whose
-bytes are here becomes a step of the engine at its place. One whose bytes are not delays nobody: they are
-fetched by their digest, from whoever its order or the layout names, and staged when they come. So that the
-end of a load waits for nobody either, each process says in the order what it has of one that is closed, and
-the order refuses an end of which somebody may lack something. Which loads are open follows from the
-configuration at the order's place. Chunks go to the engine under the place at which they were ordered,
-whenever that is.
+A client sends a chunk's data directly to the replicas and logs only its digest. A chunk is *ordered* once
+that entry is delivered, and *staged* once the engine has its rows, which stay invisible until the commit.
+
+Invariants:
+
+- Data that arrives before its log entry is buffered, for a limited time and up to a limited size.
+- An entry that arrives before its data delays no other operation. The data is fetched by digest from another
+  process or the client, and then staged under the entry's original log position.
+- A commit never waits for data: each process first logs `HaveLoad`, and the Config refuses a commit that
+  lacks one.
+- The Config at an entry's position determines whether its load is open.
 """
 
 from __future__ import annotations
@@ -55,39 +59,38 @@ from crescando.scopes import common
 from crescando.types import FULL_RING, LoadId, ProcessId, Scope
 
 FETCH_S = 0.5
-"""How long somebody who was asked for bytes has to send them, before the next one is asked."""
+"""Time that a source has to send a requested chunk before the next source is tried."""
 
 VAIN_MAX = 3
-"""So often all are asked who may have bytes before they are lost: each may have lacked them then,
-and have got them since."""
+"""Failed rounds over all sources after which a chunk is lost. A source may receive it between rounds."""
 
 AGAIN_S = 2.0
-"""When all are asked again who said so often that they have none; sooner before."""
+"""Delay between rounds once a chunk is lost; earlier rounds follow sooner."""
 
 SAID_MAX = 8
-"""Of so many choices of attempts a process says that it has them, for one load."""
+"""Limit on the distinct sets of attempts for which a process logs `HaveLoad`, per load."""
 
 WHOLE: Scope = (FULL_RING,)
 
 _ROWS = Shape(Kind.INSERT, -1, 0)
-"""How a chunk's columns are encoded."""
+"""The shape with which a chunk's columns are encoded."""
 
 STAGING = Shape(Kind.UPSERT, -1, 0)
 SHOWING = Shape(Kind.UPSERT, -1, 1)
-"""What steps of loads cost is learned under these names."""
+"""Placeholder shapes under which the scheduler learns the cost of staging and of the other load steps."""
 
 
 Put = Callable[[LoadStep, Shape, int], None]
-"""Lets a step wait behind everything delivered: with what it costs, and its bytes."""
+"""Queues a load step after everything delivered, given its cost shape and its size in bytes."""
 
 
 Attempt = tuple[int, int]
-"""A partition, and an attempt at it."""
+"""A partition number and an attempt number."""
 
 
 @dataclass(slots=True)
 class _Kept:
-    """Bytes that are here."""
+    """A chunk's data, buffered until `until_s`."""
 
     payload: bytes
     until_s: float
@@ -96,7 +99,7 @@ class _Kept:
 
 @dataclass(slots=True, eq=False)
 class _Order:
-    """One chunk that is ordered and whose bytes are not here."""
+    """The log entry of a chunk."""
 
     chunk: ChunkOrder
     sender: ProcessId
@@ -107,7 +110,7 @@ class _Order:
 
 @dataclass(slots=True, eq=False)
 class _Lacking:
-    """Bytes that are not here, and who may have them."""
+    """The fetch of missing chunk data: the log entries that need it, and the sources left in this round."""
 
     orders: list[_Order]
     sources: deque[ProcessId]
@@ -115,21 +118,17 @@ class _Lacking:
     ask_at_s: float = 0.0
     unknown: set[ProcessId] = field(default_factory=set)
     n_vain: int = 0
-    """How often everybody who can be asked has answered that he has none."""
+    """The number of rounds in which every source replied that it lacks the data."""
 
     @property
     def is_lost(self) -> bool:
-        """Whether nobody has them."""
         return self.n_vain >= VAIN_MAX
 
 
 class Late:
-    """A chunk of a copy that its sender did not have when it took the image.
+    """A load chunk that belongs in a range snapshot, but whose data had not arrived when that was taken.
 
-    Attributes
-    ----------
-    content : LateChunk or None
-        As soon as there is something to send.
+    `content` is set when the data arrives or the load ends; the range transfer then forwards it.
     """
 
     def __init__(self, digest: bytes) -> None:
@@ -138,21 +137,10 @@ class Late:
 
 
 class Staging:
-    """The loads at one storage process.
+    """The load chunks of one storage process.
 
-    Parameters
-    ----------
-    me : ProcessId
-    limits : StorageLimits
-        `stage_bytes`, `stage_kept_bytes` and `stage_s` are asked for.
-    put : callable
-    fail : callable
-        Tells a client that an operation has failed.
-
-    Attributes
-    ----------
-    n_late : int
-        Bytes that came behind their order.
+    `fail` reports a failed operation to its client. `n_late` counts chunks that arrived after their log
+    entry.
     """
 
     def __init__(
@@ -170,13 +158,13 @@ class Staging:
         self._loads = Loads()
         self._layout: StoreConfig | None = None
         self._kept: OrderedDict[bytes, _Kept] = OrderedDict()
-        """The longest unused first."""
+        """Chunk data by digest, the earliest to expire first."""
         self._unordered_bytes = self._ordered_bytes = 0
         self._lacking: dict[bytes, _Lacking] = {}
         self._late: list[tuple[_Order, Late]] = []
         self._asked: dict[tuple[ProcessId, LoadId], AskStaged] = {}
         self._said: dict[LoadId, set[bytes]] = {}
-        """Of which attempts this process has said, or is about to say, that it has them, by their digest."""
+        """For each load, the digests of the sets of attempts for which `HaveLoad` has been queued."""
         self._to_say: list[HaveLoad] = []
         self._sessions: set[ProcessId] = set()
         self._clients: set[ProcessId] = set()
@@ -186,12 +174,12 @@ class Staging:
 
     @property
     def n_bytes(self) -> int:
-        """What bytes beside the order take."""
+        """The size of the buffered chunk data."""
         return self._unordered_bytes + self._ordered_bytes
 
     @property
     def n_lacking(self) -> int:
-        """How many chunks are ordered and not here."""
+        """The number of ordered chunks whose data is missing."""
         return len(self._lacking)
 
     @property
@@ -199,14 +187,13 @@ class Staging:
         """Whether an open load is restoring a backup."""
         return any(load.job.startswith(RESTORE_JOB) for load in self._loads.open)
 
-    # Sessions.
+    # Connections.
 
     def on_connected(self, peer: ProcessId) -> None:
-        """Learn of a session."""
         (self._clients if peer.role == "client" else self._sessions).add(peer)
 
     def on_disconnected(self, peer: ProcessId) -> None:
-        """Learn that a session has ended; what was asked in it is asked elsewhere."""
+        """Drop a peer's requests, and redirect the fetches that were sent to it."""
         self._clients.discard(peer)
         self._sessions.discard(peer)
         self._asked = {key: each for key, each in self._asked.items() if key[0] != peer}
@@ -220,17 +207,17 @@ class Staging:
         return not (self._kept or self._lacking or self._to_say or self._to_send)
 
     def needed(self) -> frozenset[ProcessId]:
-        """Give the storage processes with which there must be a session."""
+        """Return the storage processes from which chunks are being fetched."""
         return frozenset(
             each.asked
             for each in self._lacking.values()
             if each.asked is not None and each.asked.role == self.me.role
         )
 
-    # Bytes.
+    # Chunk data.
 
     def on_message(self, peer: ProcessId, message: Bring | Lack | Unknown | AskStaged, now_s: float) -> bool:
-        """Take a message; False if it is malformed and the session must end."""
+        """Handle a message; return False if it is malformed and the connection must be closed."""
         self._now_s = now_s
         match message:
             case Bring(digest, payload):
@@ -254,7 +241,7 @@ class Staging:
         return True
 
     def _take(self, digest: bytes, payload: bytes) -> str:
-        """Keep bytes; gives why not, if there is no room."""
+        """Buffer a chunk's data and stage it if it is ordered. Return the reason for a refusal, or ""."""
         lacking = self._lacking.pop(digest, None)
         if lacking is not None:
             self.n_late += 1
@@ -273,10 +260,10 @@ class Staging:
         return ""
 
     def _make_room(self, digest: bytes, n_bytes: int) -> bool:
-        """Say whether bytes may be kept that nobody has ordered; others give way whose digest is higher.
+        """Evict unordered chunks with higher digests, and return whether this one may then be buffered.
 
-        So all processes prefer the same chunks, and do not wait for one another's. Whoever was told that
-        bytes are here that gave way orders them, and they are fetched.
+        All processes thus prefer the same chunks, which prevents a deadlock over buffer space. An evicted
+        chunk is fetched again when its client orders it.
         """
         while self._unordered_bytes and self._unordered_bytes + n_bytes > self._limits.stage_bytes:
             last = max(known for known, kept in self._kept.items() if not kept.is_ordered)
@@ -303,7 +290,7 @@ class Staging:
             self._count(-len(kept.payload), is_ordered=kept.is_ordered)
 
     def _cut_down(self) -> None:
-        """Keep no more of what is staged already than may be, for those who lack it."""
+        """Evict the oldest ordered chunks above the limit. They are kept only for replicas that lack them."""
         excess, gone = self._ordered_bytes - self._limits.stage_kept_bytes, []
         for digest, kept in self._kept.items():
             if excess <= 0:
@@ -314,16 +301,16 @@ class Staging:
         for digest in gone:
             self._forget(digest)
 
-    # The order.
+    # Log messages.
 
     def follow(self, layout: StoreConfig) -> None:
-        """Take the configuration that a process begins with."""
+        """Set the initial Config."""
         self._layout, self._loads = layout, layout.loads
 
     def follow_orders(
         self, orders: Iterable[LoadOrder], sender: ProcessId, number: int, at: int, layout: StoreConfig
     ) -> bool:
-        """Take what a configuration message did; says whether its sender waits for an outcome."""
+        """Queue a configuration message's load steps, and return whether its sender awaits an outcome."""
         self._layout, self._loads = layout, layout.loads
         is_awaited = False
         for order in orders:
@@ -333,7 +320,7 @@ class Staging:
                 self._fail(sender, failed)
                 continue
             if order.kind in ("commit", "seal", "abort"):
-                # Whatever counts is here: else the order had refused the end.
+                # The chunks that count are here, or the Config would have refused a commit or seal.
                 self._drop(load.id)
             if order.kind in ("commit", "publish", "abort"):
                 self._said.pop(load.id, None)
@@ -347,7 +334,10 @@ class Staging:
     def order(
         self, chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope
     ) -> Failed | None:
-        """Take the order of a chunk; gives why it fails, if it does here as everywhere."""
+        """Stage a chunk whose log entry was delivered, or start fetching its data.
+
+        If the load is no longer open, return the failure, which is the same on every replica.
+        """
         load = self._loads.find(chunk.load)
         if load is None or load.is_closed:
             return Failed(number, at, scope, "load", (), f"{LOAD_GONE}: {chunk.load}")
@@ -368,7 +358,7 @@ class Staging:
         return None
 
     def _name_sources(self, lacking: _Lacking) -> None:
-        """Find out who may have bytes: whom their orders name, who holds the ranges, and their sender."""
+        """List the sources: the holders named in the log entry, the current replicas, then the client."""
         named: dict[ProcessId, None] = {}
         storages = frozenset[ProcessId]() if self._layout is None else self._layout.storages
         for order in lacking.orders:
@@ -381,7 +371,7 @@ class Staging:
         lacking.sources = deque(named)
 
     def _arrive(self, order: _Order, payload: bytes) -> None:
-        """Stage a chunk whose bytes are here."""
+        """Queue a chunk for the engine, and pass it to any range transfer that is waiting for it."""
         for late in [each for each in self._late if each[0] is order]:
             self._late.remove(late)
             late[1].content = LateChunk(order.chunk, order.sender, order.number, order.position, payload)
@@ -392,7 +382,7 @@ class Staging:
             self._put(step, STAGING, len(payload))
 
     def _drop(self, load: LoadId) -> None:
-        """Wait no more for the bytes of a load that is shown, sealed or dropped."""
+        """Stop fetching the chunks of a load that is committed, sealed or aborted."""
         for digest, lacking in list(self._lacking.items()):
             gone = [order for order in lacking.orders if order.chunk.load == load]
             lacking.orders = [order for order in lacking.orders if order.chunk.load != load]
@@ -407,10 +397,10 @@ class Staging:
             if not lacking.orders:
                 del self._lacking[digest]
 
-    # Copies.
+    # Range transfers.
 
     def late(self, scope: Scope) -> list[Late]:
-        """Give the chunks that an image of some ranges, taken here in the order, will not have."""
+        """Return the chunks that a snapshot of `scope` at the current log position would lack."""
         found = []
         for lacking in self._lacking.values():
             for order in lacking.orders:
@@ -420,10 +410,10 @@ class Staging:
                     found.append(late)
         return found
 
-    # A turn's end.
+    # Output at the end of an event loop turn.
 
     def flush(self, now_s: float, *, delivered: int) -> None:
-        """Ask for what is lacking, answer who asks, and let bytes go that nobody has ordered."""
+        """Request missing chunks, expire buffered data, and answer status requests."""
         self._now_s = now_s
         if not (self._lacking or self._kept or self._asked):
             return
@@ -442,11 +432,11 @@ class Staging:
                 self._to_send.append((client, told))
 
     def _ask(self, digest: bytes, lacking: _Lacking) -> None:
-        """Ask the next one who may have bytes."""
+        """Request a chunk from its next source, or start another round."""
         if not lacking.sources:
             self._name_sources(lacking)
             known = set(lacking.sources)
-            # Whoever cannot be reached may have them.
+            # A round fails only if every source has replied; an unreachable one may have the data.
             if known <= lacking.unknown:
                 lacking.n_vain += 1
                 lacking.unknown.clear()
@@ -461,18 +451,18 @@ class Staging:
             self._to_send.append((source, Lack(digest)))
 
     def asked_in(self, peer: ProcessId) -> None:
-        """Ask in a new session what it was wanted for."""
+        """Send the requests that were waiting for a connection to this peer."""
         self._to_send += [
             (peer, Lack(digest)) for digest, lacking in self._lacking.items() if lacking.asked == peer
         ]
 
     def _told(self, question: AskStaged, delivered: int) -> StagedTold | None:
-        """Give the answer to a question; None if there will be one."""
+        """Return the reply to a client's status request, or None if it must wait."""
         if delivered < question.upto:
             return StagedTold(question.request, -1)
         load = self._loads.find(question.load)
         if load is None:
-            # The order tells what has become of it.
+            # The client learns the outcome of the load from the log.
             return StagedTold(question.request, 0)
         counting = frozenset(question.attempts)
         lacking = [
@@ -491,7 +481,7 @@ class Staging:
         return self._say(question, load)
 
     def _say(self, question: AskStaged, load: Load) -> StagedTold | None:
-        """Say in the order that what counts of a closed load is here; then who asked is told."""
+        """Submit `HaveLoad` for the chosen attempts of a closed load, and reply once it is in the log."""
         have = digest_of(question.attempts)
         if (self.me, have) in load.have:
             return StagedTold(question.request, 0)
@@ -502,18 +492,17 @@ class Staging:
         return None
 
     def take_to_say(self) -> list[HaveLoad]:
-        """Give what is to be said in the order."""
+        """Return and clear the messages to submit to the log."""
         to_say, self._to_say = self._to_say, []
         return to_say
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
-        """Give what is to be sent."""
         to_send, self._to_send = self._to_send, []
         return to_send
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to ask somebody else, or to let bytes go."""
+        """When to try the next source or to expire buffered data."""
         return earliest(
             min((each.ask_at_s for each in self._lacking.values()), default=None),
             next(iter(self._kept.values())).until_s if self._kept else None,
@@ -527,7 +516,7 @@ def _attempt_of(chunk: ChunkOrder) -> Attempt:
 def step_of(
     chunk: ChunkOrder, sender: ProcessId, number: int, at: int, scope: Scope, payload: bytes
 ) -> LoadStep | Failed:
-    """Give the engine's step that stages a chunk; why it fails, if its bytes are no rows."""
+    """Return the engine step that stages a chunk, or a failure if its data is malformed."""
     try:
         columns = decode_parameters(_ROWS, payload)
     except (msgspec.MsgspecError, ValueError, TypeError, IndexError, RecursionError):
@@ -537,7 +526,7 @@ def step_of(
 
 
 def work_of(order: LoadOrder) -> LoadWork:
-    """Give what the engine is to do."""
+    """Convert a load command from the Config into work for the engine."""
     load, name = order.load, str(order.load.id)
     winners = tuple((each.partition, each.attempt) for each in order.winners if each.n_rows)
     match order.kind:
@@ -555,5 +544,5 @@ def work_of(order: LoadOrder) -> LoadWork:
 
 
 def job_of(load: Load) -> str:
-    """Name a job for engines, which know no job of two tables."""
+    """Return the engine's name for a load's job; job names are unique only within a table."""
     return f"{load.table}/{load.job}"

@@ -1,12 +1,14 @@
-"""What waits at a storage process for a cycle, and which of it shares the next one.
+"""Queue the operations of a storage process and select those that share the next scan cycle.
 
-Rules of the file: writes enter in the order. A read must see exactly the writes before it,
-so it may overtake other reads, but no write; a write enters when every read before it has.
-Between two writes, each client therefore has a fair share: clients take turns, a few reads
-at a time, and the shapes of one client take turns too, so that neither one client's million
-reads nor its one slow shape holds up anybody else. Clients that wait for few quick reads have a
-cycle without the others, but never two in turn: a brief one. Reads that were delivered between two
-writes of their own client can gain nothing by that: they wait among these.
+Between two writes, clients take turns of `QUANTUM` reads, and so do the shapes of one client. Neither a flood
+of reads nor one slow shape therefore starves the others. *Interactive* clients, which have only a few cheap
+reads queued, can get a *brief* cycle to themselves, but never two in a row.
+
+Invariants:
+
+- Writes are admitted in log order, after every read that precedes them.
+- A read may overtake other reads, but never a write. A read delivered between two writes of its own client
+  could gain nothing by it, and stays in log order.
 """
 
 from __future__ import annotations
@@ -28,42 +30,42 @@ from crescando.roles.storage.validation import Certified
 from crescando.types import ProcessId
 
 C = TypeVar("C")
-"""What changes tables or the layout, and means nothing here."""
+"""A step between operations, such as a change of tables or ranges. The scheduler treats it as opaque."""
 
 QUANTUM = 64
-"""Reads of one client and shape that enter before it is another's turn."""
+"""Reads of one client and shape that are admitted per turn."""
 
 FEW = 16
-"""So many reads of one client are few: who waits for more wants them done, who for few wants them soon."""
+"""A client with at most this many queued reads is interactive: it wants latency rather than throughput."""
 
 BRIEF_SHARE = 0.25
-"""Share of a cycle that few reads may be expected to take in one of their own."""
+"""Limit on the estimated time of a brief cycle, as a fraction of the target time."""
 
 BRIEF_CLIENTS = 64
-"""So many clients are looked at for one."""
+"""Number of interactive clients that are considered for a brief cycle."""
 
 SHORT_SHARE = 0.3
-"""Share of a cycle's time that operations get while some clients wait for few reads and others for many: in
-longer cycles more of them share a scan, but the few wait for the cycle that runs. A cycle of their own is
-about as long, so that either kind has half of the time."""
+"""Fraction of the target time that applies while interactive and bulk clients compete.
+
+Longer cycles share more, but interactive clients wait for the running cycle. A brief cycle is about as long,
+so each kind of client gets half of the time.
+"""
 
 SHORT_FOR = 64
-"""So many cycles later nobody is expected to come with few reads again."""
+"""Number of cycles for which `SHORT_SHARE` applies after such competition."""
 
 _READ = Kind.READ
 
 
 class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
-    """What enters wholly: a transaction, a step of a load, or a change of tables or of the layout.
+    """Queued work that cannot be split: a write batch, commit, load step or step between operations.
 
     Attributes
     ----------
-    work : tuple of Operation, LoadStep, or a change of tables or of the layout
-    last_position, n_bytes : int
     expected_s : float
-        The time it was expected to take when it came, the scans apart.
+        The estimated time on arrival, excluding scans.
     shape : Shape or None
-        Under which it is learned what a step of a load costs.
+        The placeholder shape under which the cost of a load step or commit is learned.
     """
 
     work: tuple[Operation, ...] | LoadStep | Certified | C
@@ -77,7 +79,7 @@ class Whole(msgspec.Struct, Generic[C], eq=False, gc=False):
 
     @property
     def entries(self) -> tuple[Operation, ...]:
-        """What the engine is to execute; nothing of such a change."""
+        """The operations of a write batch; empty for other work."""
         return cast("tuple[Operation, ...]", self.work) if isinstance(self.work, tuple) else ()
 
 
@@ -86,23 +88,24 @@ Waiting = Bunch | Whole[C]
 
 @dataclass(slots=True, eq=False)
 class _Queue:
-    """Reads of one client between two writes, by shape."""
+    """The queued reads of one client between two writes, by shape."""
 
     client: ProcessId
     by_shape: dict[int, deque[Bunch]] = field(default_factory=dict)
     n: int = 0
     were_many: bool = False
-    """Whether more than `FEW` waited at once: what is left of many is not few."""
+    """Whether more than `INTERACTIVE_READS` were queued at once, so that a flood's tail is not interactive.
+    """
 
     def count(self, n_more: int) -> None:
-        """Take note of reads that have come."""
+        """Count newly queued reads."""
         self.n += n_more
         self.were_many = self.were_many or self.n > FEW
 
 
 @dataclass(slots=True)
 class _Run(Generic[C]):
-    """Reads that have no write between them, and what must come behind them in order."""
+    """A section of the queue: reads with no write between them, then work that must stay in log order."""
 
     queues: dict[ProcessId, _Queue] = field(default_factory=dict)
     turns: deque[_Queue] = field(default_factory=deque)
@@ -111,17 +114,16 @@ class _Run(Generic[C]):
 
 @dataclass(slots=True)
 class Admitted(Generic[C]):
-    """What shares a cycle.
+    """The work of one cycle.
 
     Attributes
     ----------
-    load : Load
-    steps : list of (list of Entry, or a change of tables or of the layout)
+    steps : list
+        Lists of operations, and the steps between them.
     written_bytes : list of int
-        What the writes of each step take.
+        The size of each step's writes.
     upto : int
-        The highest position in it; reads below that may have been left behind, writes are not.
-    n_bytes : int
+        The highest log position. Earlier reads may still be queued, earlier writes are not.
     """
 
     load: Load
@@ -132,11 +134,11 @@ class Admitted(Generic[C]):
 
     @property
     def entries(self) -> list[Entry]:
-        """Everything but changes of tables."""
+        """The operations of all steps."""
         return [entry for step in self.steps if isinstance(step, list) for entry in step]
 
     def take(self, some: Iterable[Waiting[C]]) -> None:
-        """Add what comes behind all others."""
+        """Append work taken from the queue."""
         for each in some:
             self.n_bytes += each.n_bytes
             self.upto = max(self.upto, each.last_position)
@@ -151,7 +153,7 @@ class Admitted(Generic[C]):
                 self.written_bytes.append(0)
 
     def add(self, entries: Iterable[Entry], written_bytes: int = 0) -> None:
-        """Add operations behind all others."""
+        """Append operations."""
         if not self.steps or not isinstance(self.steps[-1], list):
             self.steps.append([])
             self.written_bytes.append(0)
@@ -160,21 +162,16 @@ class Admitted(Generic[C]):
 
 
 class Admission(Generic[C]):
-    """The operations that wait.
+    """The operation queue of one storage process.
 
-    Parameters
-    ----------
-    operations_max : int
-        Operations of one cycle.
-    target_s : float
-        The time that one cycle is to take.
+    A cycle has at most `operations_max` operations and should take `target_s`.
 
     Attributes
     ----------
     n, n_bytes : int
-        How many operations wait (a transaction counts as one), and what they take.
+        The number and size of the queued operations; a write batch counts as one.
     backlog_s : float
-        How long they are expected to take, their scans apart.
+        Their estimated time, excluding scans.
     """
 
     def __init__(self, operations_max: int, target_s: float) -> None:
@@ -185,17 +182,17 @@ class Admission(Generic[C]):
         self._target_s = target_s
         self._runs: deque[_Run[C]] = deque()
         self._fresh: list[Bunch] = []
-        """Arrivals behind `_runs`. They are sorted into turns only if they have to compete."""
+        """Arrivals after `_sections`. They are sorted into per-client queues only if they have to compete."""
         self._arrivals = 0
         self._was_brief = False
         self._since_few = SHORT_FOR
-        """How many cycles there were since some waited for few reads and others for many."""
+        """The number of cycles since interactive and bulk clients last competed."""
 
     def __len__(self) -> int:
         return self.n
 
     def put(self, work: Operation | Sequence[Operation] | C, position: int, n_bytes: int) -> None:
-        """Let an operation, a transaction or a change of tables or of the layout wait behind all others."""
+        """Queue an operation, a write batch or a step between operations."""
         if isinstance(work, Operation):
             self.put_bunch(Bunch((work,), n_bytes, work.shape.kind is _READ))
             return
@@ -209,7 +206,7 @@ class Admission(Generic[C]):
         self._put_in_order(whole)
 
     def put_step(self, step: LoadStep | Certified, shape: Shape, n_bytes: int) -> None:
-        """Let a step of a load, or a commit, wait behind all others."""
+        """Queue a load step or a commit, whose cost is learned under `shape`."""
         each_s = self.costs.of(shape).each_s
         weight = max(1.0, n_bytes / WEIGHT_BYTES)
         whole: Whole[C] = Whole(step, step.position, n_bytes, weight * each_s, shape)
@@ -218,7 +215,7 @@ class Admission(Generic[C]):
         self._put_in_order(whole)
 
     def put_bunch(self, bunch: Bunch) -> None:
-        """Queue a non-empty bunch behind everything else."""
+        """Queue a non-empty batch."""
         bunch.each_s = self.costs.each_s(bunch)
         self._come(bunch)
         self._fresh.append(bunch)
@@ -255,7 +252,7 @@ class Admission(Generic[C]):
         return Admitted(Load(self.costs, self._operations_max, self._target_s, 1))
 
     def take(self) -> Admitted[C]:
-        """Give what shares the next cycle, in order."""
+        """Remove and return the work for the next cycle."""
         share, stretch_max = (1.0, STRETCH_MAX) if self._since_few >= SHORT_FOR else (SHORT_SHARE, 1)
         load = Load(self.costs, self._operations_max, share * self._target_s, stretch_max)
         self._since_few += 1
@@ -274,7 +271,7 @@ class Admission(Generic[C]):
             return admitted
         self._sort_in()
         few = self._few(self._runs[0].turns) if self._runs else []
-        # Never twice in turn, or many who want little would keep out who wants much.
+        # Never twice in a row, or many interactive clients would starve a bulk client.
         self._was_brief = load.is_brief = bool(few) and not self._was_brief
         if load.is_brief:
             reads = _take_reads(self._runs[0], load, few)
@@ -298,7 +295,7 @@ class Admission(Generic[C]):
         return admitted
 
     def _few(self, turns: Sequence[_Queue]) -> list[_Queue]:
-        """Give clients that wait for few reads, quick ones, if others wait for what takes longer."""
+        """Return the interactive clients for a brief cycle, if the bulk clients' reads would take longer."""
         few = [queue for queue in turns if not queue.were_many]
         if not few or len(few) == len(turns):
             return []
@@ -319,11 +316,11 @@ class Admission(Generic[C]):
                 others_s += self._expected_s(queue, scanned, expected_s - others_s)
                 if others_s > expected_s:
                     return chosen
-        # Nobody waits noticeably longer if all share a cycle.
+        # Sharing a cycle delays no client noticeably.
         return []
 
     def _expected_s(self, queue: _Queue, scanned: set[Scan], enough_s: float) -> float:
-        """Give how long a client's reads are expected to take, or something above what is enough.
+        """Return the estimated time of a client's reads, stopping early once it exceeds `enough_s`.
 
         Scans in `scanned` are free; the others are added to it.
         """
@@ -339,7 +336,7 @@ class Admission(Generic[C]):
         return expected_s
 
     def drop(self, client: ProcessId, numbers: Collection[int]) -> set[int]:
-        """Forget waiting reads of a client, by their numbers; gives those."""
+        """Remove a client's queued reads by number, and return the numbers removed."""
         dropped: set[int] = set()
         self._sort_in()
         for run in self._runs:
@@ -368,7 +365,7 @@ class Admission(Generic[C]):
             queue.were_many = queue.n > FEW
 
     def _without(self, what: Bunch, numbers: Collection[int], dropped: set[int]) -> Bunch:
-        """Leave reads out of what waits."""
+        """Return a batch without the given reads, which are added to `dropped`."""
         left, gone = what.without_reads(numbers)
         if gone:
             dropped.update(gone)
@@ -390,7 +387,7 @@ class Admission(Generic[C]):
 
 
 def _take_ordered(run: _Run[C], load: Load) -> list[Waiting[C]]:
-    """Take what is in order, while there is room."""
+    """Take work in log order while the cycle has room."""
     taken: list[Waiting[C]] = []
     while run.ordered:
         entering, left = _enter(run.ordered[0], load)
@@ -404,7 +401,7 @@ def _take_ordered(run: _Run[C], load: Load) -> list[Waiting[C]]:
 
 
 def _enter(what: Waiting[C], load: Load) -> tuple[Waiting[C] | None, Waiting[C] | None]:
-    """Give what has room, and what has not."""
+    """Split work into the part that fits the cycle and the remainder; either may be None."""
     if isinstance(what, Bunch):
         return what.enter() if load.admit_some(what, len(what)) else (None, what)
     shapes = [each.shape for each in what.entries] if what.shape is None else [what.shape]
@@ -416,7 +413,7 @@ def _enter(what: Waiting[C], load: Load) -> tuple[Waiting[C] | None, Waiting[C] 
 
 
 def _take_reads(run: _Run[C], load: Load, queues: Sequence[_Queue]) -> list[Bunch]:
-    """Take reads of some clients, each in turn, while there is room; gives them as they came."""
+    """Take reads from clients in turn while the cycle has room, and return them in arrival order."""
     entering: list[Bunch] = []
     turns, in_vain = deque(queues), list[_Queue]()
     had_turn: dict[int, _Queue] = {}
@@ -433,10 +430,10 @@ def _take_reads(run: _Run[C], load: Load, queues: Sequence[_Queue]) -> list[Bunc
         else:
             del run.queues[queue.client]
         if load.n_scans > n_scans:
-            # Nothing else makes room for them.
+            # A new scan is the only thing that can make room for the skipped clients.
             turns.extendleft(reversed(in_vain))
             in_vain.clear()
-    # Who had no turn keeps the place. Whoever comes first finds room whatever is wanted; everybody does once.
+    # Clients without a turn stay in front. The first always fits, so rotating prevents starvation.
     others = [queue for queue in run.turns if id(queue) not in had_turn]
     again = deque(queue for queue in had_turn.values() if queue.by_shape)
     if not others:
@@ -452,7 +449,7 @@ def _take_reads(run: _Run[C], load: Load, queues: Sequence[_Queue]) -> list[Bunc
 
 
 def _take_turn(queue: _Queue, load: Load, entering: list[Bunch]) -> bool:
-    """Take a few reads of one client and shape, of one that is scanned for anyway if it has any."""
+    """Admit reads of one of a client's shapes, preferably one whose scan is already in the cycle."""
     for is_scanned in (True, False):
         for key, waiting in queue.by_shape.items():
             if load.has_scan(waiting[0].shape) is is_scanned and (n := _let_in(waiting, load, entering)):

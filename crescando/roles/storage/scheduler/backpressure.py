@@ -19,21 +19,13 @@ EXPANSION = 8
 """Assumed bound on the stored bytes per byte of a write, until the next measurement."""
 
 HOLD_S = 0.5
-"""How long confirmations are withheld at a time; far below what routers call a lag."""
+"""How long confirmations are withheld at a time; far below the lag that routers tolerate."""
 
 
 class Restraint:
-    """Whether to withhold confirmations now.
+    """Decides when to withhold confirmations because the queued work exceeds `backlog_s`.
 
-    Parameters
-    ----------
-    backlog_s : float
-        Work that may wait.
-
-    Attributes
-    ----------
-    wake_at_s : float or None
-        When to look again, if nothing happens before.
+    `wake_at_s` is the end of the current hold, if there is one.
     """
 
     def __init__(self, backlog_s: float) -> None:
@@ -42,7 +34,7 @@ class Restraint:
         self.wake_at_s: float | None = None
 
     def look(self, backlog_s: float, now_s: float) -> bool:
-        """Take how much work waits; True to withhold."""
+        """Return whether to withhold confirmations, given the estimated time of the queued work."""
         self.wake_at_s = None
         if backlog_s <= self._backlog_s:
             self._until_s = None
@@ -50,7 +42,7 @@ class Restraint:
         if self._until_s is None:
             self._until_s = now_s + HOLD_S
         elif now_s >= self._until_s:
-            # What has come until now is confirmed; what comes next waits again.
+            # Confirm what has arrived so far; the next call starts another hold.
             self._until_s = None
             return False
         self.wake_at_s = self._until_s

@@ -1,4 +1,4 @@
-"""The unit in which operations are queued. It can be cut anywhere when a cycle is full."""
+"""The unit in which operations are queued. It can be split anywhere when a cycle is full."""
 
 from __future__ import annotations
 

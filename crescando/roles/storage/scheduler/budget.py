@@ -1,9 +1,10 @@
-"""The cost model and the budget of a cycle.
+"""Estimate the cost of operations, and decide how many fit into a scan cycle.
 
-A cycle costs its scans plus a time per operation. All shapes that compare a column with a constant share
-one scan per table; any other shape has its own. Only whole cycles are timed, so an error is attributed
-proportionally, and cycles of different sizes separate the scan from the operations. Times are CPU times:
-counting the wait for a core would shrink cycles and make everything slower still.
+A cycle costs its scans plus a time per operation. An operation's *weight* is 1, or more if it is large. All
+shapes that compare a column with a constant share one scan per table; any other shape has its own. Only whole
+cycles are timed, so an error is attributed proportionally, and cycles of different sizes separate the scan
+from the operations. Times are CPU times: counting the wait for a core would shrink cycles and make everything
+slower still.
 
 Batches of reads grow by doubling, which bounds the time and memory of unselective ones. Small cycles cannot
 refute an overestimate, so larger ones are tried periodically (`Trials`). The first operation is always
@@ -22,43 +23,44 @@ from crescando.roles.limits import CYCLE_S
 from crescando.roles.storage.scheduler.batches import Bunch
 
 SCAN_S, EACH_S = 1e-3, 5e-6
-"""What a shape that nobody has seen is expected to cost: a guess for some hundred thousand rows."""
+"""Initial estimates for a new shape's scan and for each operation, assuming a few hundred thousand rows."""
 
 SCAN_S_MIN, EACH_S_MIN, COST_S_MAX = 1e-5, 1e-7, 1e3
 
 UNTRIED, TRIED_TIMES = 16.0, 2.0
-"""Weight of a shape that nobody has seen that may share one cycle; and of another, in terms of what did."""
+"""The weight of a new shape that one cycle admits, and the factor by which a tried weight may grow."""
 
 
 TOLD_APART, TOLD_APART_MIN = 1.5, 8.0
-"""Two cycles tell scan and operations apart if one had so many times the other's, and at least so many."""
+"""Two cycles separate scan and operation costs if their work differs by this ratio and one has this weight.
+"""
 
 LONG = 2.0
-"""They are asked if one was so many times as long as a cycle should be: others are well as they are."""
+"""Two cycles are compared only if one took this many times the target; otherwise the estimates suffice."""
 
 ALONE = 0.9
-"""Expected share of a cycle from which what it took is one shape's."""
+"""The estimated share of a cycle from which one scan dominates it."""
 
 LEARNED = 0.5
-"""How much of a surprise is believed at once."""
+"""The fraction of an estimation error, on a logarithmic scale, that one cycle corrects."""
 
 TOLD_APART_LEARNED = 0.75
-"""How much of what two cycles say that tell scan and operations apart."""
+"""The same when two cycles have separated the scan and operation costs."""
 
 SURPRISE_MAX = 8.0
-"""A cycle may have been held up by something else; so much of that is believed at most."""
+"""Limit on the ratio of measured to estimated time, since a cycle may have stalled for another reason."""
 
 MEAN_OF = 0.1
-"""Share of the last cycle in the mean."""
+"""The weight of the latest cycle in the moving averages."""
 
 TRIAL_PAUSE, TRIAL_PAUSE_MAX = 16, 256
-"""So many cycles that left something waiting lie between two trials; doubled while trials show nothing."""
+"""The number of full cycles between two trials; it doubles while trials fail."""
 
 CHEAPER = 0.8
-"""A trial that took no more of what was expected says that more is worth trying at once."""
+"""A trial that takes at most this fraction of its estimate is followed at once by a larger one."""
 
 HELD_UP = 2.0
-"""A cycle that took so many times what was expected may have spoilt the estimates."""
+"""A cycle that takes this many times its estimate may have distorted the estimates."""
 
 SHAPES_MAX = 8_192
 
@@ -163,18 +165,18 @@ def _work_s(weights: Weights) -> float:
 
 
 class Mean:
-    """What recent cycles took, what they computed of it, and how many operations shared one."""
+    """Moving averages of the wall time, CPU time and number of operations of recent cycles."""
 
     def __init__(self) -> None:
         self.cycle_s = self.operations = self._worked_s = 0.0
 
     @property
     def stretch(self) -> float:
-        """How many times its processor time a cycle takes."""
+        """The ratio of wall time to CPU time, at least 1."""
         return max(1.0, self.cycle_s / self._worked_s) if self._worked_s > 0.0 else 1.0
 
     def add(self, took_s: float, n: int, worked_s: float) -> None:
-        """Take one more into account; the last few count most."""
+        """Add a cycle of `n` operations."""
         weight = MEAN_OF if self.operations else 1.0
         self.cycle_s += weight * (took_s - self.cycle_s)
         self._worked_s += weight * (worked_s - self._worked_s)
@@ -182,11 +184,9 @@ class Mean:
 
 
 class Trials:
-    """How many operations share the next cycle whatever they are expected to take.
+    """Schedules cycles that are larger than the estimates allow, to correct overestimates.
 
-    Attributes
-    ----------
-    at_least : int
+    The next cycle may have `at_least` operations whatever their estimated time.
     """
 
     def __init__(self) -> None:
@@ -195,11 +195,11 @@ class Trials:
 
     @property
     def is_one(self) -> bool:
-        """Whether the next cycle tries more than the estimates allow."""
+        """Whether the next cycle is a trial."""
         return self.at_least > 1
 
     def learn(self, n: int, took_s: float, expected_s: float, *, is_full: bool) -> None:
-        """Learn of a cycle of `n` operations, which left some waiting or not."""
+        """Record a cycle of `n` operations; `is_full` if it left others queued."""
         if took_s > HELD_UP * expected_s:
             self._pause = TRIAL_PAUSE
             self._due_in = min(self._due_in, TRIAL_PAUSE)
@@ -213,12 +213,7 @@ class Trials:
 
 
 class Costs:
-    """The costs of shapes, which are told apart by identity.
-
-    Attributes
-    ----------
-    trials : Trials
-    """
+    """The cost estimates of all shapes, keyed by object identity."""
 
     def __init__(self) -> None:
         self.trials = Trials()
@@ -226,7 +221,7 @@ class Costs:
         self._shared: WeakValueDictionary[int, Scan] = WeakValueDictionary()
 
     def of(self, shape: Shape) -> Cost:
-        """Give what a shape is expected to cost."""
+        """Return the estimates for a shape, creating them if necessary."""
         found = self._of.get(id(shape))
         if found is None:
             if len(self._of) >= SHAPES_MAX:
@@ -239,7 +234,7 @@ class Costs:
         return found
 
     def weigh(self, bunch: Bunch, start: int, stop: int, weights: Weights) -> Weights:
-        """Add operations ``start:stop`` of a bunch to `weights`, and return these."""
+        """Add operations ``start:stop`` of a batch to `weights`, and return it."""
         work, weight, known = bunch.work, bunch.weight, self._of
         if isinstance(work, Operations):
             cost = self.of(work.shape)
@@ -251,7 +246,7 @@ class Costs:
         return weights
 
     def each_s(self, bunch: Bunch) -> float:
-        """Return the mean estimated time of a bunch's operations, excluding scans."""
+        """Return the mean estimated time of a batch's operations, excluding scans."""
         n = len(bunch.work)
         if n == 1:
             return self.of(bunch.shape).each_s * bunch.weight
@@ -275,32 +270,25 @@ class Costs:
 
 
 NEGLIGIBLE_S = 5e-4
-"""A single operation that is this quick, as expected, is not worth the cost of learning from it."""
+"""A single operation whose measured and estimated times are below this is not worth learning from."""
 
 WORTH_SCANS = 2.0
-"""Operations may take as many times as long as the largest scan: on large tables two thirds of a cycle."""
+"""Operations may take this many times as long as the largest scan: on large tables, two thirds of a cycle."""
 
 
 class Load:
-    """What a cycle has taken on.
+    """The estimated cost of the operations admitted to one cycle, and its limits.
 
-    Parameters
-    ----------
-    costs : Costs
-    operations_max : int
-    target_s : float
-    stretch_max : int
-        See `STRETCH_MAX`.
+    `target_factor_max` is explained at `TARGET_FACTOR_MAX`.
 
     Attributes
     ----------
     n : int
-        Operations taken on.
+        The number of admitted operations.
     is_full : bool
-        Whether something was left waiting for want of room.
+        Whether operations were left queued for lack of room.
     is_brief : bool
-        Whether it is for those who wait for few reads, while the others wait.
-    weights : Weights
+        Whether the cycle serves only interactive clients (see `admission`).
     """
 
     def __init__(self, costs: Costs, operations_max: int, target_s: float, stretch_max: int) -> None:
@@ -322,15 +310,15 @@ class Load:
 
     @property
     def expected_s(self) -> float:
-        """How long it is expected to take."""
+        """The estimated time of the cycle."""
         return self._scans_s + self._each_s
 
     def admit(self, weights: Weights, n: int, *, is_atomic: bool) -> bool:
-        """Take on `n` operations if all fit; an empty cycle accepts anything that cannot be cut.
+        """Admit `n` operations if all fit; an empty cycle accepts anything that cannot be split.
 
         Operations may use the rest of the target time, or the time of all scans, or twice the largest,
-        whichever is most. Reads alone lose nothing if a further scan waits for the next cycle; among
-        writes, the log order would spread them over ever more cycles.
+        whichever is most. Reads alone lose nothing if a further scan waits for the next cycle; among writes,
+        the log order would spread them over ever more cycles.
         """
         scans_s, largest_s, each_s = self._scans_s, self._largest_s, self._each_s
         has_writes, untried, n_sharing = self._has_writes, self._untried, self._n_sharing
@@ -369,21 +357,21 @@ class Load:
         return True
 
     def admit_all(self, bunches: Sequence[Bunch], n: int) -> bool:
-        """Take on the `n` operations of some bunches if all fit."""
+        """Admit the `n` operations of some batches if all fit."""
         weights: Weights = {}
         for bunch in bunches:
             self._costs.weigh(bunch, 0, len(bunch.work), weights)
         return self.admit(weights, n, is_atomic=n == 1)
 
     def admit_only(self, bunch: Bunch) -> None:
-        """Take on the cycle's only operation, which always fits."""
+        """Admit the cycle's only operation, which always fits."""
         cost = self._costs.of(bunch.shape)
         self.weights[cost] = weight = bunch.weight
         self._scanned.add(cost.scan)
         self.n, self._scans_s, self._each_s = 1, cost.scan.seconds, cost.each_s * weight
 
     def admit_some(self, bunch: Bunch, n_max: int) -> int:
-        """Advance ``bunch.n_entering`` by up to `n_max` operations that fit; returns their number."""
+        """Advance ``batch.n_admitted`` by up to `n_max` operations that fit, and return their number."""
         start = at = bunch.n_entering
         stop = min(start + n_max, len(bunch.work))
         size = stop - start
@@ -397,19 +385,19 @@ class Load:
         return at - start
 
     def admit_whole(self, shapes: Sequence[Shape], weight: float) -> bool:
-        """Take on a transaction or a step of a load if it fits."""
+        """Admit a write batch, commit or load step if it fits."""
         weights: Weights = {}
         for cost in map(self._costs.of, shapes):
             weights[cost] = weights.get(cost, 0.0) + weight / len(shapes)
         return self.admit(weights, len(shapes), is_atomic=True)
 
     def learn(self, took_s: float) -> None:
-        """Learn how long it took; nothing of a time that nobody has measured."""
+        """Update the estimates from the cycle's CPU time; 0 means that it was not measured."""
         if took_s > 0.0 and self.n:
             if self.n > 1 or max(took_s, self.expected_s) > NEGLIGIBLE_S:
                 self._costs.learn(self.weights, took_s)
             if self.is_brief:
-                # What is tried is tried on those who were left waiting.
+                # Trials concern the bulk clients, which a brief cycle excludes.
                 return
             self._costs.trials.learn(self.n, took_s, self.expected_s, is_full=self.is_full)
 
@@ -419,9 +407,9 @@ class Load:
         return len(self._scanned)
 
     def has_scan(self, shape: Shape) -> bool:
-        """Whether a shape's scan is taken on already."""
+        """Return whether the cycle already includes a shape's scan."""
         return self._costs.of(shape).scan in self._scanned
 
     def begin_batch(self) -> None:
-        """A table changes: what follows is scanned for apart."""
+        """Note a step between operations; those after it cannot share the earlier scans."""
         self._scanned.clear()

@@ -19,28 +19,14 @@ from crescando.types import MessageKind
 
 @dataclass(frozen=True, slots=True)
 class KnownShape:
-    """A decoded shape.
-
-    Attributes
-    ----------
-    shape : Shape
-    layout : tuple of DataType, or None
-        The types of its parameters by index, if its operations may be a run: each
-        is one value of one type.
-    """
+    """A decoded shape; `layout` has its parameter types if they can be decoded into columns, else None."""
 
     shape: Shape
     layout: tuple[DataType, ...] | None
 
 
 class Shapes:
-    """The shapes that came last, by their encoding.
-
-    Parameters
-    ----------
-    n_max, bytes_max : int
-        How many are remembered, and what their encodings may take; the oldest give way.
-    """
+    """Decoded shapes by their encoding. The oldest are evicted above `n_max` entries or `bytes_max` bytes."""
 
     def __init__(self, n_max: int, bytes_max: int) -> None:
         self._n_max = n_max
@@ -55,7 +41,7 @@ class Shapes:
         return iter(self._known)
 
     def of(self, body: bytes) -> KnownShape | None:
-        """Give the shape of an encoding; None if it is malformed."""
+        """Return the decoded shape, or None if it is malformed."""
         if body not in self._known:
             self._bytes += len(body)
             while self._known and (len(self._known) >= self._n_max or self._bytes > self._bytes_max):

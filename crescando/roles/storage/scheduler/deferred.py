@@ -1,4 +1,7 @@
-"""Schedule the engine's deferred scans, which run in *slices* concurrently with cycles.
+"""Schedule the engine's deferred scans, which run in time *slices* concurrently with cycles.
+
+The engine defers long reads to a scan of a table snapshot, so that they do not delay other operations.
+Scans in the same *lane* could have shared their work.
 
 Invariants:
 
@@ -39,7 +42,7 @@ SCANS_MAX = 16
 
 @dataclass(slots=True)
 class Sliced:
-    """What a slice gave; `took_s` is assumed if the driver has no clock."""
+    """The result of a slice; `took_s` is assumed if the driver has no clock."""
 
     scan: DeferredScan
     results: list[Results]
@@ -54,7 +57,7 @@ class Slice:
     others_wait: Callable[[], bool]
 
     def run(self, engine: object = None, clock: Callable[[], float] | None = None) -> Sliced:
-        """Do the work; the scan knows its engine."""
+        """Run the slice. `engine` is unused, because the scan refers to its own."""
         steps = count()
         now_s = clock or (lambda: STEP_S * next(steps))
         begin_s = now_s()
@@ -94,7 +97,7 @@ class DeferredScans:
         return len(self._bytes) >= SCANS_MAX
 
     def on_cycle(self, scans: Sequence[DeferredScan], bytes_each: int) -> None:
-        """Take the engine's scans after a cycle whose operations had some mean size."""
+        """Track the engine's scans after a cycle, counting `bytes_each` for every added read."""
         for scan in scans:
             n_before, n_bytes = self._bytes.get(scan, (0, 0))
             more = max(scan.n_reads - n_before, 0) * bytes_each
@@ -102,7 +105,7 @@ class DeferredScans:
             self.n_bytes += more
 
     def on_sliced(self, sliced: Sliced) -> None:
-        """Take the end of a slice; its scan goes to the back of the line."""
+        """Record the end of a slice, and move its scan to the back of the queue."""
         self._running = None
         self._served_s[sliced.scan] = self._served_s.pop(sliced.scan) + sliced.took_s
 
