@@ -9,8 +9,8 @@ from crescando.durability.recovery import Recovery
 from crescando.engine.kv import KvEngine
 from crescando.engine.scan import ScanEngine
 from crescando.routing.ecast.application import Application
-from crescando.testing.simulation.durable import run_durable_seed
 from tests.scale import scaled
+from tests.testing.worlds.durable import run_durable_seed
 
 pytestmark = pytest.mark.simulation
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import sys
 import time
 
-from crescando.testing.modelcheck.exhaustive import Explorer
-from crescando.testing.modelcheck.membership_scope import MembershipScope
+from tests.testing.modelcheck.checker.exhaustive import Explorer
+from tests.testing.modelcheck.checker.membership_scope import MembershipScope
 from tests.testing.modelcheck.membership_scopes import CHANGES, LARGER_CHANGES, follow_up
 from tests.testing.modelcheck.small_scopes import CASES, LARGER_CASES
 

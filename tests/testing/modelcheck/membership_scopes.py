@@ -15,13 +15,13 @@ from crescando.consensus.multipaxos.messages import Accept, Canvass, Heartbeat, 
 from crescando.consensus.multipaxos.replica import Replica
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.consensus.quorum import Membership
-from crescando.testing.modelcheck.broadcast_scope import Steady
-from crescando.testing.modelcheck.exhaustive import Explorer, Violation
-from crescando.testing.modelcheck.liveness import Calm
-from crescando.testing.modelcheck.membership_scope import MembershipScope
-from crescando.testing.modelcheck.scope import Left
-from crescando.testing.modelcheck.state import Action
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.broadcast_scope import Steady
+from tests.testing.modelcheck.checker.exhaustive import Explorer, Violation
+from tests.testing.modelcheck.checker.liveness import Calm
+from tests.testing.modelcheck.checker.membership_scope import MembershipScope
+from tests.testing.modelcheck.checker.scope import Left
+from tests.testing.modelcheck.checker.state import Action
 from tests.testing.modelcheck.small_scopes import LED, R1, R2, R3, Case, may_change, only
 
 PAIR, TRIO = (R1, R2), (R1, R2, R3)

@@ -23,12 +23,12 @@ from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.limits import RouterLimits
 from crescando.routing.ecast.messages import Deliver, Welcome
 from crescando.routing.ecast.router import Router
-from crescando.testing.modelcheck.broadcast_scope import TIMING, BroadcastScope, Steady
-from crescando.testing.modelcheck.ecast_scope import ECastScope
-from crescando.testing.modelcheck.exhaustive import Exploration, Explorer
-from crescando.testing.modelcheck.scope import Ask, Left, Scope
-from crescando.testing.modelcheck.state import SETTLE, Action
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.broadcast_scope import TIMING, BroadcastScope, Steady
+from tests.testing.modelcheck.checker.ecast_scope import ECastScope
+from tests.testing.modelcheck.checker.exhaustive import Exploration, Explorer
+from tests.testing.modelcheck.checker.scope import Ask, Left, Scope
+from tests.testing.modelcheck.checker.state import SETTLE, Action
 
 R1, R2, R3 = (ProcessId("router", f"r{i}", 1) for i in (1, 2, 3))
 ROUTERS = (R1, R2, R3)

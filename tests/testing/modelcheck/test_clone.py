@@ -9,8 +9,8 @@ import msgspec
 import numpy as np
 
 from crescando.consensus.multipaxos.replica import Replica
-from crescando.testing.modelcheck.broadcast_scope import TIMING, Steady
-from crescando.testing.modelcheck.clone import duplicate, identity
+from tests.testing.modelcheck.checker.broadcast_scope import TIMING, Steady
+from tests.testing.modelcheck.checker.clone import duplicate, identity
 from tests.testing.modelcheck.small_scopes import FIRST, R1, R2
 
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 
 import pytest
 
-from crescando.testing.modelcheck.exhaustive import Explorer
-from crescando.testing.modelcheck.scope import Left
-from crescando.testing.modelcheck.state import END, SETTLE, Whole
 from tests.scale import scaled
+from tests.testing.modelcheck.checker.exhaustive import Explorer
+from tests.testing.modelcheck.checker.scope import Left
+from tests.testing.modelcheck.checker.state import END, SETTLE, Whole
 from tests.testing.modelcheck.membership_scopes import RECONFIGURATION_PLANTS
 from tests.testing.modelcheck.small_scopes import (
     CASES,

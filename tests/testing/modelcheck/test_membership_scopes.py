@@ -9,11 +9,11 @@ import pytest
 from crescando.consensus.base import Ballot
 from crescando.consensus.membership import Change
 from crescando.consensus.quorum import Membership
-from crescando.testing.modelcheck.exhaustive import Explorer
-from crescando.testing.modelcheck.membership_scope import order_of
-from crescando.testing.modelcheck.scope import Facts, Left
-from crescando.testing.modelcheck.turns import DOWN
 from tests.scale import scaled
+from tests.testing.modelcheck.checker.exhaustive import Explorer
+from tests.testing.modelcheck.checker.membership_scope import order_of
+from tests.testing.modelcheck.checker.scope import Facts, Left
+from tests.testing.modelcheck.checker.turns import DOWN
 from tests.testing.modelcheck.membership_scopes import (
     CHANGES,
     PAIR,

@@ -5,11 +5,11 @@ import pytest
 from crescando.engine.scan.engine import ScanEngine
 from crescando.engine.scan.generations import Generation, Generations
 from crescando.engine.statement.shape import Kind
-from crescando.testing.simulation.durable import run_durable_seed
 from crescando.testing.simulation.elastic import run_elastic_seed
-from crescando.testing.simulation.loading import run_loading_seed
 from crescando.testing.simulation.run import run_seed
 from tests.scale import scaled
+from tests.testing.worlds.durable import run_durable_seed
+from tests.testing.worlds.loading import run_loading_seed
 
 pytestmark = pytest.mark.simulation
 

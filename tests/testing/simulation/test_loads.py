@@ -21,9 +21,9 @@ from crescando.roles.storage.bulk import staging
 from crescando.roles.storage.bulk.staging import Staging
 from crescando.roles.supervisor.load_expiry import Orphans
 from crescando.routing.loads import Loads
-from crescando.testing.simulation.loading import run_loading_seed
 from tests.scale import scaled
 from tests.testing.simulation.runs import small_engine
+from tests.testing.worlds.loading import run_loading_seed
 
 pytestmark = pytest.mark.simulation
 

@@ -15,10 +15,10 @@ from crescando.roles.storage.bulk.pins import Pins
 from crescando.roles.storage.cycles import Execution
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import run_elastic_seed
-from crescando.testing.simulation.pins import PinningCluster, check_pins
 from tests.scale import scaled
 from tests.testing.simulation.judge import TwinJudge, world_of
 from tests.testing.simulation.runs import small_engine
+from tests.testing.worlds.pins import PinningCluster, check_pins
 
 pytestmark = pytest.mark.simulation
 

@@ -19,8 +19,8 @@ from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.process import Output
 from crescando.protocol import codec as wire
 from crescando.routing.ecast.messages import Batch
-from crescando.testing.modelcheck.scope import Ask, Fact, Facts, Seen
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
 
 TIMING = PaxosTiming(heartbeat_s=0.5, election_s=1.0, window=4, lag=2)
 """Few heartbeats to an election time, so that few timers lead to an election; a lag that can be exceeded."""

@@ -11,9 +11,9 @@ from collections import deque
 from typing import Any
 
 from crescando.process import Output
-from crescando.testing.modelcheck.clone import duplicate
-from crescando.testing.modelcheck.state import State, Whole
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.clone import duplicate
+from tests.testing.modelcheck.checker.state import State, Whole
 
 
 class Calm:

@@ -32,9 +32,9 @@ from crescando.testing.harness.disk import SimulatedDisk
 from crescando.testing.harness.node import Node
 from crescando.testing.harness.verdict import Verdict
 from crescando.testing.simulation.elastic import ELASTIC_KINDS, draw_elastic_faults, judge_elastic
-from crescando.testing.simulation.loading import LoadingCluster, check_loads
 from crescando.testing.simulation.run import EVENTS_MAX, load, run_to_rest
 from crescando.types import ProcessId, Scope
+from tests.testing.worlds.loading import LoadingCluster, check_loads
 
 SPAN_S = 2.5
 OUTAGES = 4

@@ -27,9 +27,9 @@ from crescando.consensus.multipaxos.messages import (
 )
 from crescando.consensus.quorum import Membership
 from crescando.process import Output
-from crescando.testing.modelcheck.broadcast_scope import BroadcastScope, Member, given_out, look_at_order
-from crescando.testing.modelcheck.scope import Fact, Facts, Key, Seen
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.broadcast_scope import BroadcastScope, Member, given_out, look_at_order
+from tests.testing.modelcheck.checker.scope import Fact, Facts, Key, Seen
 
 
 @dataclass(slots=True)

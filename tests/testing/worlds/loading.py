@@ -31,7 +31,6 @@ from crescando.schema import DataType
 from crescando.spec import ClusterSpec
 from crescando.testing.checks.checkers import Violations
 from crescando.testing.checks.judge import ConfigJudge, Judgement
-from crescando.testing.checks.loading_judge import Told, Written, check_counts, read_loads
 from crescando.testing.checks.workload import GROUPS, KEYS, Row
 from crescando.testing.harness.faults import Fault
 from crescando.testing.harness.verdict import Verdict
@@ -44,6 +43,7 @@ from crescando.testing.simulation.elastic import (
 )
 from crescando.testing.simulation.run import EVENTS_MAX, SPAN_S, Facts, load, run_to_rest
 from crescando.types import FULL_RING, LoadId, ProcessId
+from tests.testing.worlds.load_checker import Told, Written, check_counts, read_loads
 
 WRITES = ("keep", "keep", "replace", "fail", "fail", "upsert", "update", "delete", "overwrite")
 """What loads do, the rules of inserts by their own names."""

@@ -18,8 +18,8 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
-from crescando.testing.modelcheck.scope import Left, Scope
-from crescando.testing.modelcheck.state import SETTLE, Action, State, Whole
+from tests.testing.modelcheck.checker.scope import Left, Scope
+from tests.testing.modelcheck.checker.state import SETTLE, Action, State, Whole
 
 
 @dataclass(frozen=True, slots=True)

@@ -13,9 +13,9 @@ from __future__ import annotations
 from collections.abc import Hashable, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from crescando.testing.modelcheck.scope import Key, Left, Scope
-from crescando.testing.modelcheck.turns import ABSENT, DOWN, Turn, Turns
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.scope import Key, Left, Scope
+from tests.testing.modelcheck.checker.turns import ABSENT, DOWN, Turn, Turns
 
 Action = tuple[str | int, ...]
 """``deliver`` or ``lose`` from, to; ``wake``, ``pause``, ``crash``, ``restart`` or ``start`` which;

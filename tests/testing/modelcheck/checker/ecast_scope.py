@@ -19,9 +19,14 @@ from crescando.routing.batch import Delivery, Message, submission
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.messages import Batch
 from crescando.routing.ecast.router import Router
-from crescando.testing.modelcheck.broadcast_scope import decided, effective_leaders, look_at_order, word_of
-from crescando.testing.modelcheck.scope import Ask, Fact, Facts, Seen
 from crescando.types import FULL_RING, MessageKind, ProcessId
+from tests.testing.modelcheck.checker.broadcast_scope import (
+    decided,
+    effective_leaders,
+    look_at_order,
+    word_of,
+)
+from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
 
 
 class Remembering:

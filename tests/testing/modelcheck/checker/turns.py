@@ -13,9 +13,9 @@ from collections.abc import Hashable, Iterable
 from dataclasses import dataclass
 from typing import Any, NamedTuple
 
-from crescando.testing.modelcheck.clone import duplicate, identity
-from crescando.testing.modelcheck.scope import Fact, Key, Scope, Seen
 from crescando.types import ProcessId
+from tests.testing.modelcheck.checker.clone import duplicate, identity
+from tests.testing.modelcheck.checker.scope import Fact, Key, Scope, Seen
 
 DOWN, ABSENT = -1, -2
 """Instead of a state's number: a process that has ended, or has not started yet."""

@@ -1,0 +1,1 @@
+"""Simulated clusters that only the tests run: with bulk loads, pins or disks."""
