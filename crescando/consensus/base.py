@@ -62,7 +62,7 @@ class BroadcastOutput(msgspec.Struct, Generic[V], eq=False):
         When to call ``flush`` again if no input arrives.
     """
 
-    # Every turn makes one; the fields of a struct are filled in without a line of Python.
+    # A Struct, because every turn creates one and its constructor runs in C.
     send: list[tuple[ProcessId, Any]] = []
     learned: list[tuple[int, V | None]] = []
     install: tuple[int, Any] | None = None

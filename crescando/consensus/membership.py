@@ -1,11 +1,12 @@
-"""Which routers decide which instance, as a function of the learned order alone.
+"""Which routers decide each consensus instance (one slot of the log), computed from the learned values.
 
-Rules of the file (Lamport, Malkhi, Zhou 2010, R-alpha): a change decided in
-instance j governs from j + alpha on; one change of one member is in flight at a
-time, and a further one decided meanwhile is void. A change names the
-membership that it replaces, so that a repeated or late one is void too. A
-member that is gone never comes back (INV-9): its node returns with a higher
-incarnation, since a diskless member has forgotten what it promised.
+Invariants (Lamport, Malkhi, Zhou 2010, R-alpha):
+
+- A change decided in instance j governs the instances from j + alpha on.
+- One change, of one member, is in flight at a time. Another that is decided meanwhile is void.
+- A change names the membership that it replaces, so a repeated or late change is void too.
+- A removed incarnation never returns (INV-9). Routers have no disk and forget their promises, so the node
+  must rejoin with a higher incarnation.
 """
 
 from __future__ import annotations
@@ -18,24 +19,24 @@ from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
 MEMBERS_MAX = 15
-"""Members of one group at most: every value goes to each of them."""
+"""Maximum group size; every value is sent to every member."""
 
 LEAVERS_MAX = 8
-"""Leavers remembered; changes follow one another, so an older one is not needed any more."""
+"""Maximum number of leavers retained. Changes are sequential, so older ones are no longer needed."""
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True, tag="change"):
-    """A value of the order: one member more, or one less.
+    """A log entry that adds or removes one member.
 
     Attributes
     ----------
     number : int
-        Of the membership that this one replaces.
+        The number of the membership that this change replaces.
     add, remove : ProcessId or None
-        Exactly one of them.
+        The member to add or remove. Exactly one is set.
     resizes : bool
-        Whether the group is meant to have the resulting size from now on. Not so
-        for the removal of a failed member, which another one is to replace.
+        Whether the resulting size becomes the target size. False when a failed member is removed so that it
+        can be replaced.
     """
 
     number: int
@@ -45,7 +46,7 @@ class Change(msgspec.Struct, frozen=True, array_like=True, tag="change"):
 
 
 class MembershipsState(msgspec.Struct, frozen=True, array_like=True):
-    """`Memberships` as a value that travels."""
+    """The serialised form of `MembershipHistory`."""
 
     alpha: int
     size: int
@@ -56,22 +57,21 @@ class MembershipsState(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Memberships:
-    """The memberships that may still govern an open instance, oldest first.
+    """The memberships that may still govern an undecided instance.
 
-    Parameters
+    Attributes
     ----------
     alpha : int
-        Distance from a change to the first instance that it governs; also the
-        greatest number of open instances.
+        Distance from a change to the first instance that it governs; also the limit on open instances.
     governing : list of Membership
-        Never empty; the last is the newest, perhaps not in force yet.
+        Oldest first and never empty. The last one may not be in effect yet.
     size : int
-        How many members the group is meant to have.
+        The target group size.
     incarnations : dict of str to int
-        Highest incarnation of each node that was ever a member.
+        The highest incarnation of each node that was ever a member.
     leavers : dict of ProcessId to int
-        Former members that answer still: until a quorum has learned everything
-        below the instance that they do not govern any more. At most `LEAVERS_MAX`.
+        Removed members, each with the first instance that it does not govern. They keep responding until a
+        quorum has learned all earlier instances.
     """
 
     alpha: int
@@ -82,20 +82,16 @@ class Memberships:
 
     @classmethod
     def begin(cls, alpha: int, genesis: Membership) -> Memberships:
-        """Give what holds before the first instance."""
         incarnations = {member.node: member.incarnation for member in genesis.members}
         return cls(alpha, [genesis], len(genesis.members), incarnations)
 
     @property
     def newest(self) -> Membership:
-        """The membership after every change learned."""
+        """The membership after all learned changes."""
         return self.governing[-1]
 
     def of(self, instance: int) -> Membership:
-        """Give the membership that governs an instance.
-
-        It is known for certain only once ``instance - alpha`` is learned.
-        """
+        """Return the membership that governs an instance; final once ``instance - alpha`` is learned."""
         if len(self.governing) == 1:
             return self.governing[0]
         for membership in reversed(self.governing):
@@ -104,27 +100,27 @@ class Memberships:
         return self.governing[0]
 
     def since(self, instance: int) -> list[Membership]:
-        """Give every known membership that governs `instance` or a later one."""
+        """Return the known memberships that govern `instance` or a later one."""
         if len(self.governing) == 1:
             return self.governing[:]
         index = max((i for i, known in enumerate(self.governing) if known.start <= instance), default=0)
         return self.governing[index:]
 
     def is_quorum(self, processes: set[ProcessId], instance: int) -> bool:
-        """Say whether `processes` hold a quorum of each membership from `instance` on."""
+        """Return whether `processes` form a quorum of every membership from `instance` on."""
         return all(membership.is_quorum(processes) for membership in self.since(instance))
 
     def is_settled(self, learned: int) -> bool:
-        """Say whether the newest change is in force after `learned`: another one may be proposed."""
+        """Return whether the newest change is in effect, so that another may be proposed."""
         return self.newest.start <= learned + 1
 
     def everyone(self) -> tuple[ProcessId, ...]:
-        """Give every member of a membership that is kept, and the leavers."""
+        """Return the members of all retained memberships, and the leavers."""
         members = (member for known in self.governing for member in known.members)
         return tuple(dict.fromkeys((*members, *self.leavers)))
 
     def fault_of(self, change: Change) -> str:
-        """Say why a change of the newest membership cannot be; empty if it can."""
+        """Return why a change cannot be applied to the newest membership, or an empty string."""
         members = self.newest.members
         if change.number != self.newest.number:
             return (
@@ -146,12 +142,11 @@ class Memberships:
         return "" if len(members) > 1 else f"{change.remove} is the last member"
 
     def members_after(self, change: Change) -> tuple[ProcessId, ...]:
-        """Give the members that a change leads to."""
         members = tuple(member for member in self.newest.members if member != change.remove)
         return members if change.add is None else (*members, change.add)
 
     def learn(self, instance: int, change: Change) -> bool:
-        """Take a decided change; False if it is void."""
+        """Apply a decided change; return False if it is void."""
         if self.newest.start > instance or self.fault_of(change):
             return False
         members = self.members_after(change)
@@ -168,18 +163,18 @@ class Memberships:
         return True
 
     def forget_before(self, instance: int) -> None:
-        """Drop memberships that govern nothing from `instance` on."""
+        """Drop the memberships that govern only earlier instances."""
         self.governing = self.since(instance)
 
     def forget_leavers(self, learned_by_all: int) -> bool:
-        """Drop leavers that nobody needs, since all they had a part in is learned; True if there were any."""
+        """Drop the leavers whose instances all members have learned; return whether there were any."""
         gone = [known for known, start in self.leavers.items() if start - 1 <= learned_by_all]
         for leaver in gone:
             del self.leavers[leaver]
         return bool(gone)
 
     def was_member(self, process: ProcessId) -> bool:
-        """Say whether a process was a member and is none any more, nor still needed as a leaver."""
+        """Return whether a process has been removed and is no longer needed as a leaver."""
         if process in self.newest.members or process in self.leavers:
             return False
         if any(process in known.members for known in self.governing):
@@ -187,20 +182,18 @@ class Memberships:
         return process.incarnation <= self.incarnations.get(process.node, 0)
 
     def former(self) -> tuple[ProcessId, ...]:
-        """Give the last incarnation of each node of which none is a member, or a leaver."""
+        """Return the last incarnation of each node that no longer has a member or leaver."""
         known = {process.node for process in self.everyone()}
         role = self.newest.members[0].role
         last = self.incarnations.items()
         return tuple(ProcessId(role, node, incarnation) for node, incarnation in last if node not in known)
 
     def encode(self) -> MembershipsState:
-        """Give this as a value that travels."""
         governing = tuple((m.number, m.members, m.start) for m in self.governing)
         incarnations = tuple(sorted(self.incarnations.items()))
         return MembershipsState(self.alpha, self.size, governing, incarnations, tuple(self.leavers.items()))
 
     @classmethod
     def decode(cls, state: MembershipsState) -> Memberships:
-        """Give what `encode` saw."""
         governing = [Membership(number, members, start) for number, members, start in state.governing]
         return cls(state.alpha, governing, state.size, dict(state.incarnations), dict(state.leavers))

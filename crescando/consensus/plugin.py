@@ -76,9 +76,9 @@ _NOTIFICATIONS = ("observe", "attest", "on_start", "on_connected", "on_disconnec
 
 
 def create_member(plugin: Plugin, context: ConsensusContext) -> AtomicBroadcast[Any]:
-    """Create one member; raises `PluginError` if the plug-in fails or cannot take this place."""
+    """Create one member; raises `PluginError` if the plug-in fails, is incomplete or cannot join late."""
     member = plugin.call(context)
-    if plugin.name != "multipaxos":  # The built-in member is complete, and spared the indirection.
+    if plugin.name != "multipaxos":  # The built-in member is complete and needs no adapter.
         if missing := _missing(member, BasicBroadcast):
             raise PluginError(
                 f"{plugin} lacks {', '.join(missing)}; implement crescando.consensus.BasicBroadcast"
@@ -118,7 +118,7 @@ class _Adapter:
             self.former, self.is_dismissed = (), False
             self.request_change = lambda _: self.refusals[Reconfiguration]
         if ReadRounds in self.refusals:
-            # A round that stays unanswered: no lease is granted and no read bypasses the log.
+            # The round is never confirmed, so no lease is granted and no read bypasses the log.
             self.round, self.answered_round, self.begin_round = 1, 0, _ignore
 
     @property

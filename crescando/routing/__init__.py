@@ -1,5 +1,9 @@
 """Stateful routing: which processes receive each message of the log.
 
+A *Config* is the replicated, immutable value that determines routing. *Data messages* are reads and writes;
+*configuration messages* can change the Config. The *routers* order all messages and deliver them with the
+E-Cast protocol. Rubberband is the default Config, which partitions rows over a ring of key ranges.
+
 Entry points: `Config` and `Multicast`; for plug-ins, `BaseConfig`, `StoreConfig` and `Placement`.
 Reading order: batch, base, broadcast, control, store, tables, ecast, rubberband.
 """

@@ -1,4 +1,8 @@
-"""The checks of control messages that every store Config shares: who may send what, and when."""
+"""Validate the configuration messages common to all store Configs: the sender's role and the preconditions.
+
+`Rubberband` and `TableConfig` call these checks at a message's log position, so all routers refuse the same
+messages. The role ``super`` is a supervisor.
+"""
 
 from __future__ import annotations
 
@@ -30,7 +34,7 @@ from crescando.routing.membership import ROLES, Membership
 from crescando.types import ProcessId
 
 LEASE_S_MAX = 86_400.0
-"""A pin lasts for a day at most, unless it is renewed."""
+"""Maximum lease of a pin, which can be renewed."""
 
 FOLLOW_S_MAX = 14 * 86_400.0
 
@@ -109,8 +113,8 @@ def check_join(
         raise Refusal(f"{process} is already a member")
     if process.role not in ROLES:
         raise Refusal(f"a process of role {process.role!r} cannot join")
-    # Whoever was expelled must not come back as the old member, of which a ring position
-    # or a number above 1 is the trace.
+    # An expelled incarnation must not rejoin. Former members are not recorded, but one has already sent
+    # message 1 or still owns key ranges.
     if message.number != 1 or process in owners:
         raise Refusal(f"{process} was a member before; it must join as a new incarnation")
 

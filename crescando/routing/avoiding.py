@@ -1,8 +1,7 @@
-"""Reads led away from processes that had better not be asked, where another replica is.
+"""Route reads that bypass the log around busy or unreachable replicas.
 
-Rules of the file: a read's own replica offset is tried first, then the next ones; of the first
-few the one is taken that leads to nobody worse. Where even that is bad, the caller says what the
-read is refused with.
+A read's *replica offset* is the random number by which the Config chooses among replicas. Trying the
+following offsets finds other replicas without knowledge of the Config's placement.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from crescando.routing.ecast.split import split
 from crescando.types import ProcessId
 
 ALTERNATIVES = 8
-"""Replica offsets tried for a read that its own one leads to a busy or lost process."""
+"""Number of replica offsets tried for each read, including its own."""
 
 
 def best_routes(
@@ -27,17 +26,10 @@ def best_routes(
     rank: Callable[[ProcessId], int],
     refusals: Mapping[int, Refusal],
 ) -> Routes:
-    """Route reads by the first replica offset, from their own on, that leads to no process of a high rank.
+    """Route each read by the first replica offset whose worst destination has the lowest rank.
 
-    Parameters
-    ----------
-    config : Config
-    reads : Submission
-        Nothing else is in it.
-    rank : callable
-        How bad it is to ask a process: 0 if not at all, at most the highest rank of `refusals`.
-    refusals : mapping of int to Refusal
-        For ranks at which a read is better refused.
+    `rank` returns 0 for a preferred process, and at most the highest key of `refusals`. A read whose best
+    route has a rank listed in `refusals` gets that refusal instead.
     """
     n, worst = len(reads), max(refusals)
     targets: list[Route] = [refusals[worst]]
@@ -47,7 +39,7 @@ def best_routes(
         offsets = reads.replica_offset + np.uint32(shift)
         routes = route(config, msgspec.structs.replace(reads, replica_offset=offsets), 0, n)
         for number, target in enumerate(routes.routes):
-            # A refusal is final; no other offset would change it.
+            # The Config's own refusal ranks 0, because no other offset would change it.
             served = () if isinstance(target, Refusal) else target
             reached = max(map(rank, served), default=0)
             better = np.flatnonzero((routes.group == number) & (best > reached))
@@ -60,5 +52,5 @@ def best_routes(
 
 
 def parts_of(reads: Submission, routes: Routes) -> Iterable[tuple[ProcessId, Delivery]]:
-    """Give each process's part of reads that have no positions."""
+    """Split reads by destination, with 0 for their log positions."""
     return split(reads, 0, routes, np.zeros(len(reads), np.int64))

@@ -125,7 +125,7 @@ _FIRST.flags.writeable = False
 
 @lru_cache(maxsize=64)
 def _routes_runs(config_type: type) -> bool:
-    """Say whether Configs of a type are `VectorConfig`s; asking a protocol each time is slow."""
+    """Return whether a type is a `VectorConfig`; cached, because protocol checks are slow."""
     return issubclass(config_type, VectorConfig)
 
 
@@ -135,7 +135,7 @@ def route(config: Config, batch: Submission, start: int, stop: int) -> Routes:
     If a plug-in raises an exception other than `Refusal` or names a non-member, every router refuses
     the message with a reason that names the plug-in, and continues with the next message.
     """
-    # One message is routed faster by itself, with the same outcome.
+    # For a single message, `destset` is faster and gives the same result.
     if stop - start > 1 and _routes_runs(type(config)):
         try:
             return _checked(config, cast(VectorConfig, config).route(batch, start, stop), stop - start)
@@ -153,7 +153,7 @@ def destset(config: Config, message: Message) -> Route:
         destinations = config.destset(message)
         strangers = _strangers(config, destinations)
         if strangers and message.kind is MessageKind.CONFIG:
-            # A joiner is told of its own join, before which it is no member.
+            # A joining process receives its own join, and is a member only after it.
             strangers = _strangers(config.apply(message), strangers)
         return _stranger_refusal(config, strangers) if strangers else destinations
     except Refusal as refusal:
@@ -176,7 +176,7 @@ def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | 
     try:
         suspected = frozenset(config.suspects(message))
         after = config.apply(message)
-        # A leaver may have joined by this very message.
+        # The same message may both add a process and declare it failed.
         strangers = _strangers(after, _strangers(config, suspected))
         return _stranger_refusal(config, strangers) if strangers else (after, suspected)
     except Exception as error:  # noqa: BLE001  # A plug-in may raise anything, and was asked before.
@@ -184,12 +184,9 @@ def transition(config: C, message: Message) -> tuple[C, frozenset[ProcessId]] | 
 
 
 def _checked(config: Config, routes: Routes, n: int) -> Routes:
-    """Give the routes of a vectorised form with those that name a stranger refused.
+    """Validate the result of `VectorConfig.route`, and refuse the routes that name a non-member.
 
-    Raises
-    ------
-    ValueError
-        If they do not route `n` messages.
+    Raises `ValueError` if it does not route exactly `n` messages.
     """
     group = routes.group
     if group.shape != (n,) or (n and not 0 <= int(group.min()) <= int(group.max()) < len(routes.routes)):
@@ -213,7 +210,7 @@ def _strangers(config: Config, processes: Iterable[ProcessId]) -> list[ProcessId
 
 
 def _stranger_refusal(config: Config, strangers: Iterable[ProcessId]) -> Refusal:
-    # Of many the least by its text, since they need not even be comparable.
+    # Choose deterministically, by string, because a plug-in's values may not be comparable.
     named = min(map(str, strangers))
     return Refusal(f"routing plug-in {type(config).__qualname__} names {named}, which is not a member")
 
@@ -233,7 +230,8 @@ class NotStable(msgspec.Struct, frozen=True, array_like=True):
 class StableEvent(msgspec.Struct, frozen=True):
     """Reports that this process's messages up to `upto` are stable, apart from `exceptions`.
 
-    A refusal may be reported early, for a number above `upto`, and repeated later.
+    A message is *stable* once each destination has confirmed it or been declared failed. A refusal may be
+    reported early, for a number above `upto`, and repeated later.
     """
 
     upto: int

@@ -26,7 +26,7 @@ U64 = NDArray[np.uint64]
 I64 = NDArray[np.int64]
 
 CONFIG = int(MessageKind.CONFIG)
-"""As it stands in a column; an enumeration's member costs ten times a number there."""
+"""A plain int, because comparing a column with an enum member is ten times slower."""
 
 GROWS = 1 << 31
 """Set in the replica offset of a write that may add data, because routers do not decode payloads."""
@@ -36,20 +36,20 @@ _KINDS = bytes(_MEMBERS)
 _UINT8, _UINT32, _UINT64, _INT64 = map(np.dtype, (np.uint8, np.uint32, np.uint64, np.int64))
 
 SUBMISSION_TYPES = _UINT8, _INT64, _UINT32, _INT64, _UINT64, _UINT64, _INT64
-"""What the columns of a submission hold, in the order of its fields."""
+"""The dtypes of a submission's columns, in field order."""
 
 _POINTS_MAX = 1024
 _POINTS = np.arange(_POINTS_MAX + 1, dtype=_INT64).tobytes()
-"""Offsets of ranges where each message has one, as most messages do, for so many messages."""
+"""The encoded range offsets 0, 1, 2, ... of the common case, in which each message has one range."""
 
 FEW = 8
-"""So few numbers are looked at faster one by one than as an array."""
+"""Up to this length, a Python loop is faster than NumPy."""
 
 NUMBER_MAX = (1 << 63) - 1
-"""Numbers are kept in columns of 64 bits."""
+"""Sequence numbers are stored in int64 columns."""
 
 HEADER_BYTES = 64
-"""What a message weighs beside its payload, and a submission beside its messages; about."""
+"""Approximate overhead of each message and each submission, for flow control."""
 
 
 class Message(msgspec.Struct, frozen=True):
@@ -81,29 +81,24 @@ class Message(msgspec.Struct, frozen=True):
 
 
 class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission", gc=False):
-    """Consecutive messages of one sender, numbered ``first`` … ``first + n - 1``.
+    """The n consecutive messages of one sender numbered ``first`` to ``last``, as columns.
 
     Attributes
     ----------
-    kind : ndarray of uint8, shape (n,)
-        `MessageKind` values.
-    table : ndarray of int64, shape (n,)
-    replica_offset : ndarray of uint32, shape (n,)
-    range_offsets : ndarray of int64, shape (n + 1,)
-        The ranges of message i are ``range_offsets[i]:range_offsets[i + 1]``.
-    range_low, range_high : ndarray of uint64
-    payload_offsets : ndarray of int64, shape (n + 1,)
-    payload : bytes
+    kind, table, replica_offset : ndarray, shape (n,)
+        The fields of each `Message`.
+    range_offsets : ndarray, shape (n + 1,)
+        Message i has the entries ``range_offsets[i]:range_offsets[i + 1]`` of `range_low` and `range_high`.
+    payload_offsets : ndarray, shape (n + 1,)
+        The same for the bytes of `payload`.
     shared : bytes
-        What several payloads share (statement shapes), carried once.
+        Data that several payloads refer to (statement shapes), sent once.
     acknowledged : int
-        Every number up to this one has been answered to the sender.
-    last : int
-        The number of the last message.
+        The number up to which the sender has received all outcomes.
     n_bytes : int
-        What the submission weighs against windows and credits.
+        The size charged against windows and credits.
     has_config : bool
-        Whether any of the messages is a configuration message.
+        Whether any message is a configuration message.
     """
 
     sender: ProcessId
@@ -118,7 +113,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
     payload: bytes
     shared: bytes = b""
     acknowledged: int = 0
-    # Asked for a dozen times on a submission's way, so they are found out once, whatever is given.
+    # Read often, so computed once in `__post_init__`, which overwrites any arguments.
     last: int = 0
     n_bytes: int = 0
     has_config: bool = False
@@ -134,12 +129,11 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
 
     @property
     def begins_with_config(self) -> bool:
-        """Whether the first message is a configuration message."""
         return self.has_config and self.kind.item(0) == CONFIG
 
     @property
     def config_bytes(self) -> int:
-        """What its configuration messages weigh."""
+        """The part of `n_bytes` that is charged for configuration messages."""
         if not self.has_config:
             return 0
         is_config = self.kind == CONFIG
@@ -147,7 +141,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         return payload + HEADER_BYTES * (int(is_config.sum()) + 1)
 
     def fitting(self, n_bytes: int) -> int:
-        """Give how many messages at the front weigh no more than `n_bytes` together."""
+        """Return how many leading messages fit into `n_bytes`."""
         if self.n_bytes <= n_bytes:
             return len(self.kind)
         room = n_bytes - len(self.shared) - HEADER_BYTES
@@ -155,7 +149,6 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         return int(np.searchsorted(weights, room, side="right"))
 
     def ranges_of(self, index: int) -> tuple[KeyRange, ...]:
-        """Give the ring ranges of the message at `index`."""
         start, stop = self.range_offsets.item(index), self.range_offsets.item(index + 1)
         low, high = self.range_low, self.range_high
         if stop - start == 1:
@@ -163,11 +156,9 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         return tuple([KeyRange(low.item(at), high.item(at)) for at in range(start, stop)])
 
     def payload_of(self, index: int) -> bytes:
-        """Give the payload of the message at `index`."""
         return self.payload[self.payload_offsets.item(index) : self.payload_offsets.item(index + 1)]
 
     def message(self, index: int) -> Message:
-        """Give the scalar view of the message at `index`."""
         return Message(
             self.sender,
             self.first + index,
@@ -179,7 +170,7 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
         )
 
     def slice(self, start: int, stop: int) -> Submission:
-        """Give messages ``start:stop`` as a submission of their own."""
+        """Return the messages ``start:stop`` as a submission."""
         if start == 0 and stop == len(self.kind):
             return self
         ranges = self.range_offsets[start : stop + 1]
@@ -199,18 +190,12 @@ class Submission(msgspec.Struct, frozen=True, array_like=True, tag="submission",
 
 
 def offsets_of(lengths: Sequence[int]) -> I64:
-    """Turn lengths into CSR offsets, one longer than `lengths`."""
+    """Return the cumulative offsets of `lengths`, starting with 0."""
     return np.fromiter(accumulate(lengths, initial=0), _INT64, len(lengths) + 1)
 
 
 def submission(messages: Sequence[Message], *, shared: bytes = b"", acknowledged: int = 0) -> Submission:
-    """Pack consecutive messages of one sender.
-
-    Raises
-    ------
-    ValueError
-        If there is no message, or they are not consecutive numbers of one sender.
-    """
+    """Build a submission; raises `ValueError` unless given consecutive messages of one sender."""
     if not messages:
         raise ValueError("a submission needs at least one message")
     first = messages[0]
@@ -235,7 +220,7 @@ def submission(messages: Sequence[Message], *, shared: bytes = b"", acknowledged
 
 
 def fault_of(batch: Submission) -> str:
-    """Say what is malformed about a submission from outside, or give ''."""
+    """Return why an untrusted submission is malformed, or an empty string."""
     kind, table, replica, payloads = batch.kind, batch.table, batch.replica_offset, batch.payload_offsets
     ranges, low, high = batch.range_offsets, batch.range_low, batch.range_high
     types = kind.dtype, table.dtype, replica.dtype, ranges.dtype, low.dtype, high.dtype, payloads.dtype
@@ -253,14 +238,14 @@ def fault_of(batch: Submission) -> str:
         return "range offsets do not partition the ranges"
     if len(high) != len(low) or (high is not low and _exceeds(low, high)):
         return "ring ranges are malformed"
-    # On so few bytes the methods of bytes are ten times faster than those of arrays.
+    # On short input, bytes methods are ten times faster than NumPy.
     if kind.tobytes().strip(_KINDS):
         return "unknown message kind"
     return "a data message names no ring range" if not has_points and _names_no_range(kind, ranges) else ""
 
 
 def _partitions(offsets: I64, n: int, size: int) -> bool:
-    """Say whether offsets cut something of a size into n pieces."""
+    """Return whether `offsets` divide `size` items into `n` consecutive slices."""
     if len(offsets) != n + 1 or offsets.item(0) != 0 or offsets.item(n) != size:
         return False
     return n == 1 or _ascends(offsets)
@@ -274,14 +259,14 @@ def _ascends(offsets: I64) -> bool:
 
 
 def _exceeds(low: U64, high: U64) -> bool:
-    """Say whether any of one column is above its like in the other."""
+    """Return whether any range has ``low > high``."""
     if len(low) <= FEW:
         return any(map(gt, low.tolist(), high.tolist()))
     return bool((low > high).any())
 
 
 def _names_no_range(kind: U8, ranges: I64) -> bool:
-    """Say whether any message but a configuration message has no range."""
+    """Return whether any data message has no range."""
     if len(kind) <= FEW:
         named = pairwise(ranges.tolist())
         return any(a == b and k != CONFIG for k, (a, b) in zip(kind.tolist(), named, strict=True))
@@ -290,21 +275,20 @@ def _names_no_range(kind: U8, ranges: I64) -> bool:
 
 
 class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery", gc=False):
-    """The part of one submission that one destination delivers, in position order.
+    """The messages of one submission that are addressed to one destination, in log order.
 
     Attributes
     ----------
-    number, position : ndarray of int64, shape (n,)
-        Sender's sequence numbers and positions in the global order.
-    kind : ndarray of uint8, shape (n,)
-    table : ndarray of int64, shape (n,)
-    scope : ndarray of int64, shape (n,)
-        Index into `scopes`: the ring ranges for which this destination answers
-        (reads) or reports affected rows (writes). Empty for a write that
-        another owner reports.
-    config: bytes
-        Of its own join alone: the encoding of the Config after it, from which the
-        destination goes on (RB13 §6.1).
+    number, position : ndarray, shape (n,)
+        The sender's sequence numbers, and the log positions.
+    scope : ndarray, shape (n,)
+        Each message's index into `scopes`.
+    scopes : tuple of Scope
+        Key ranges for which this destination reports the result. Empty for a write that other replicas
+        report.
+    config : bytes
+        Set only for the destination's own join: the encoded Config after it, from which the destination
+        starts (RB13 §6.1).
     """
 
     sender: ProcessId
@@ -324,20 +308,18 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery", gc=
 
     @property
     def n_bytes(self) -> int:
-        """What the delivery weighs against credits, on the scale of `Submission.n_bytes`."""
+        """The size charged against credits, computed as for `Submission.n_bytes`."""
         weight = len(self.payload) + len(self.shared) + HEADER_BYTES * (len(self.number) + 1)
         return weight + len(self.config)
 
     def payload_of(self, index: int) -> bytes:
-        """Give the payload of the message at `index`."""
         return self.payload[self.payload_offsets.item(index) : self.payload_offsets.item(index + 1)]
 
     def scope_of(self, index: int) -> Scope:
-        """Give the scope of the message at `index`."""
         return self.scopes[int(self.scope[index])]
 
     def after(self, index: int) -> Delivery:
-        """Give the delivery without its first `index` messages."""
+        """Return the delivery without its first `index` messages."""
         if index == 0:
             return self
         payloads = self.payload_offsets[index:]
@@ -353,7 +335,7 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery", gc=
         )
 
     def keep(self, kept: NDArray[np.bool_]) -> Delivery:
-        """Give some of its messages; `kept` has shape (n,)."""
+        """Return the messages selected by a Boolean mask."""
         if kept.all():
             return self
         payload, offsets = _gather_payloads(self, kept.nonzero()[0])
@@ -372,21 +354,13 @@ class Delivery(msgspec.Struct, frozen=True, array_like=True, tag="delivery", gc=
 def gather(
     batch: Submission, selected: I64, scope: I64, scopes: tuple[Scope, ...], positions: I64
 ) -> Delivery:
-    """Pick messages of a submission for one destination.
+    """Build one destination's delivery from the messages at the ascending indices `selected`.
 
-    Parameters
-    ----------
-    batch : Submission
-    selected : ndarray of int64, shape (k,)
-        Ascending indices of the messages to deliver.
-    scope : ndarray of int64, shape (k,)
-        Index into `scopes` per selected message.
-    scopes : tuple of Scope
-    positions : ndarray of int64, shape (k,)
+    `scope` (indices into `scopes`) and `positions` have one entry per selected message.
     """
     n, first, end = len(selected), selected.item(0), selected.item(-1) + 1
     if end - first == n:
-        # One piece of the submission: every column is a view of it.
+        # The selection is contiguous, so the columns can be views.
         rows: slice | I64 = slice(first, end)
         offsets = batch.payload_offsets[first : end + 1]
         low = offsets.item(0)
@@ -415,7 +389,7 @@ def _gather_payloads(batch: Submission | Delivery, selected: I64) -> tuple[bytes
     ends = batch.payload_offsets
     width = int(ends[1])
     if width and width * n_all == len(batch.payload) and (ends[1:] - ends[:-1] == width).all():
-        # Payloads of one length, as those of one statement often are: rows of a table.
+        # Payloads of equal length, common for one statement, are gathered as the rows of a matrix.
         rows = np.frombuffer(batch.payload, np.uint8).reshape(n_all, width)
         return rows[selected].tobytes(), np.arange(n + 1, dtype=np.int64) * width
     starts, stops = ends[selected], ends[selected + 1]

@@ -69,7 +69,7 @@ class Broadcast:
         """
         if message.kind is MessageKind.CONFIG:
             after = self._after(message)
-            # A joiner is told of its own join; clients are told of nothing.
+            # A joining process receives its own join. Clients receive no configuration messages.
             informed = {p for p in self.processes | after if p.role != "client"}
             is_void = message.sender not in self.processes | after
             return {} if is_void else dict.fromkeys(sorted(informed), ())
@@ -116,7 +116,7 @@ class Broadcast:
         sender = message.sender
         body = decode_control(message.payload)
         if sender not in self.processes:
-            # Whoever was expelled has sent before, and must come back as a new incarnation.
+            # A join must be message 1, so an expelled process can return only as a new incarnation.
             is_new = isinstance(body, Join) and body.process == sender and message.number == 1
             return self.processes | {sender} if is_new else self.processes
         match body:

@@ -1,9 +1,12 @@
-"""The catalog: which tables exist, as an immutable value inside the configuration.
+"""The catalog of tables, an immutable value inside the Config.
 
-Rules of the file: table ids are never used again, nor are column ids within a
-table, since statement shapes name both and may be older than the catalog they
-meet. Every change of a table's columns raises its version. Equal catalogs
-encode to equal bytes. What must not happen is a `Refusal`.
+Invariants:
+
+- Table ids, and column ids within a table, are never reused, because a statement may have been bound against
+  an older catalog.
+- Every change of a table's columns increments its version.
+- Equal catalogs encode to equal bytes.
+- An invalid change raises `Refusal`.
 """
 
 from __future__ import annotations
@@ -26,54 +29,35 @@ from crescando.schema import ColumnDef, RangePartition, TableSchema
 
 
 class Catalog(msgspec.Struct, frozen=True, array_like=True):
-    """Every table, and the next ids to give.
-
-    Attributes
-    ----------
-    tables : tuple of TableSchema
-        Ascending by id.
-    next_columns : tuple of int
-        The next column id of each table, in the order of `tables`.
-    next_table : int
-    """
+    """The tables by ascending id, the next column id of each table, and the next table id."""
 
     tables: tuple[TableSchema, ...] = ()
     next_columns: tuple[int, ...] = ()
     next_table: int = 0
 
     def by_id(self, table_id: int) -> TableSchema | None:
-        """Give a table by id, or None if it does not exist (any more)."""
         index = bisect_left(self.tables, table_id, key=_id_of)
         if index < len(self.tables) and self.tables[index].id == table_id:
             return self.tables[index]
         return None
 
     def table(self, name: str) -> TableSchema:
-        """Give a table by name.
-
-        Raises
-        ------
-        UnknownTableError
-            With the nearest name, if there is none.
-        """
+        """Return a table by name, or raise `UnknownTableError`, which suggests the closest name."""
         for table in self.tables:
             if table.name == name:
                 return table
         raise UnknownTableError(name, tuple(table.name for table in self.tables))
 
     def missing(self, table_id: int) -> Refusal:
-        """Say why data messages for an id that `by_id` does not find are refused."""
+        """Return the refusal for a table id that `by_id` does not find."""
         if 0 <= table_id < self.next_table:
             return Refusal(f"table was dropped (id {table_id})")
         return Refusal(f"no table has the id {table_id}")
 
     def after(self, message: CatalogMessage) -> Catalog:
-        """Give the catalog that a message makes of this one.
+        """Return the catalog after a DDL message.
 
-        Raises
-        ------
-        Refusal
-            If the name is taken or unknown, or the resulting schema is invalid.
+        Raises `Refusal` if a name is taken or unknown, or the resulting schema is invalid.
         """
         match message:
             case CreateTable(schema):
@@ -148,7 +132,6 @@ class Catalog(msgspec.Struct, frozen=True, array_like=True):
 
 
 EMPTY_CATALOG = Catalog()
-"""The catalog a cluster begins with."""
 
 
 def _id_of(table: TableSchema) -> int:
@@ -176,7 +159,7 @@ def _checked(schema: TableSchema) -> TableSchema:
 
 
 def _canonical(schema: TableSchema) -> TableSchema:
-    # 0, 0.0 and -0.0 are equal but encode differently; equal catalogs must not.
+    # 0, 0.0 and -0.0 are equal but encode differently, so normalise the partition bounds.
     partition = schema.partition
     if not isinstance(partition, RangePartition):
         return schema

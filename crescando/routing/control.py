@@ -17,17 +17,16 @@ from crescando.types import KeyRange, LoadId, ProcessId
 
 
 class MessageId(NamedTuple):
-    """Which message of whom; unique for ever, as incarnations and numbers are."""
+    """A message's permanent identity: its sender's incarnation and its sequence number."""
 
     sender: ProcessId
     number: int
 
 
 class Join(msgspec.Struct, frozen=True, array_like=True, tag="join"):
-    """A process joins: as client, as super, or as storage process on standby.
+    """Adds the sender as a client, supervisor or standby storage process.
 
-    It is the process's own first message, and the only kind of message that is
-    taken from a process that is no member.
+    It must be the sender's first message, and is the only message accepted from a non-member.
     """
 
     process: ProcessId
@@ -35,22 +34,21 @@ class Join(msgspec.Struct, frozen=True, array_like=True, tag="join"):
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
-    """A process leaves by its own will; refused while it holds a ring position."""
+    """Removes the sender at its own request; refused while it holds a ring position."""
 
     process: ProcessId
 
 
 class Suspect(msgspec.Struct, frozen=True, array_like=True, tag="suspect"):
-    """A super's vote that a member has failed."""
+    """A supervisor's vote that a member has failed."""
 
     accused: ProcessId
 
 
 class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
-    """A super takes its vote back, since the accused answers again.
+    """Withdraws a supervisor's vote, because the accused is responding again.
 
-    Without it a vote cast in a short pause would count together with another
-    one cast years later, and a range whose last replica was merely slow would
+    Otherwise votes from unrelated pauses would add up, and a range whose last replica was merely slow would
     stay unavailable.
     """
 
@@ -58,7 +56,10 @@ class Trust(msgspec.Struct, frozen=True, array_like=True, tag="trust"):
 
 
 class Expel(msgspec.Struct, frozen=True, array_like=True, tag="expel"):
-    """A super removes processes that consensus has declared lost; the supers may have no majority left."""
+    """Removes processes that consensus has declared lost.
+
+    One supervisor suffices, because a majority of them may be lost too.
+    """
 
     processes: tuple[ProcessId, ...]
 
@@ -76,7 +77,7 @@ class DropTable(msgspec.Struct, frozen=True, array_like=True, tag="drop"):
 
 
 class AddColumn(msgspec.Struct, frozen=True, array_like=True, tag="add_column"):
-    """Add a nullable column, NULL in every row; its id is given by the catalog."""
+    """Add a nullable column that is NULL in every row. The catalog assigns its id."""
 
     table: str
     column: ColumnDef
@@ -98,15 +99,15 @@ class RenameColumn(msgspec.Struct, frozen=True, array_like=True, tag="rename_col
 
 
 class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure"):
-    """Begin a change of the keyspace: expand, contract, replace or rebalance (RB13 §6.4).
+    """Begin a ring change: expand, contract, replace or rebalance (RB13 §6.4).
 
     Attributes
     ----------
-    transformation : Transformation
     copies : tuple of Copy
-        The instruction list; see `rubberband.planner`.
+        The range transfers that it needs; see `rubberband.planner`.
     predecessor : MessageId or None
-        The layout that it was planned for; void for any other (RB13 §6.4, footnote 4).
+        The `Rubberband.layout` for which it was planned. Under any other, it is refused (RB13 §6.4, footnote
+        4).
     """
 
     transformation: Transformation
@@ -115,36 +116,35 @@ class Reconfigure(msgspec.Struct, frozen=True, array_like=True, tag="reconfigure
 
 
 class Ready(msgspec.Struct, frozen=True, array_like=True, tag="ready"):
-    """A receiver holds all of a copy, and has executed every write to it that came before this."""
+    """Reports that the sender has received transfer number `copy` and applied all earlier writes to it."""
 
     change: MessageId
     copy: int
 
 
 class DropChange(msgspec.Struct, frozen=True, array_like=True, tag="drop_change"):
-    """A change cannot or shall not go on: of a party, of a super, or of an administrator's client."""
+    """Cancels a ring change; sent by a participant, a supervisor or an administrator's client."""
 
     change: MessageId
     reason: str
 
 
 class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
-    """Begin an atomic load: rows that are staged under it are shown together or not at all.
+    """Begin an atomic load, whose staged rows are committed together or not at all.
 
-    Changes nothing if the job has committed this epoch, or a later one. It ends the open loads of
-    the job up to this epoch: whoever began them is taken to be dead.
+    It has no effect if the job has committed this epoch or a later one. Otherwise it aborts the job's open
+    loads up to this epoch, whose writers are presumed dead.
 
     Attributes
     ----------
     table, version : int
-        Catalog id, and the version of the schema that `columns` are of.
-    job : str
-    epoch : int
+        The table's id, and the schema version to which `columns` refer.
+    job, epoch : str, int
+        The identity by which a repeated commit is recognised.
     write, rule : str
-        What becomes of the rows; see `loads`.
+        The write mode and the rule for duplicate keys; see `loads`.
     columns : tuple of int
-        Catalog ids of the columns that staged rows have.
-    lease_ms : int
+        The ids of the staged columns.
     """
 
     table: int
@@ -158,25 +158,21 @@ class BeginLoad(msgspec.Struct, frozen=True, array_like=True, tag="begin_load"):
 
 
 class RenewLoad(msgspec.Struct, frozen=True, array_like=True, tag="renew_load"):
-    """Whoever loads lives: the lease begins anew."""
+    """Restart a load's lease."""
 
     load: LoadId
 
 
 class CloseLoad(msgspec.Struct, frozen=True, array_like=True, tag="close_load"):
-    """Nothing more is staged for a load: its end is to come, and whoever holds it looks what he has."""
+    """End staging. Each storage process then checks its chunks and sends `HaveLoad`."""
 
     load: LoadId
 
 
 class HaveLoad(msgspec.Struct, frozen=True, array_like=True, tag="have_load"):
-    """A storage process has all that was staged by some attempts of a load that is closed, bytes and all.
+    """Reports that a storage process holds all the data of a closed load's attempts.
 
-    Attributes
-    ----------
-    load : LoadId
-    attempts : bytes
-        Their digest; see `loads.digest_of`.
+    `attempts` is their digest; see `loads.digest_of`.
     """
 
     load: LoadId
@@ -184,7 +180,7 @@ class HaveLoad(msgspec.Struct, frozen=True, array_like=True, tag="have_load"):
 
 
 class Winner(NamedTuple):
-    """The attempt at a partition of a load that counts."""
+    """The attempt chosen for one input partition of a load. The rows of other attempts are discarded."""
 
     partition: int
     attempt: int
@@ -193,7 +189,7 @@ class Winner(NamedTuple):
 
 
 class CommitLoad(msgspec.Struct, frozen=True, array_like=True, tag="commit_load"):
-    """Show the rows of the winners, and end the load; not for the rule ``fail``."""
+    """Commit the winners' rows and end the load. Inserts with the rule ``fail`` use `SealLoad` instead."""
 
     load: LoadId
     table: int
@@ -203,7 +199,7 @@ class CommitLoad(msgspec.Struct, frozen=True, array_like=True, tag="commit_load"
 
 
 class SealLoad(msgspec.Struct, frozen=True, array_like=True, tag="seal_load"):
-    """Reserve the keys of the winners, and tell which of them are taken; of the rule ``fail``."""
+    """For the rule ``fail``: reserve the winners' keys, and report those that already exist."""
 
     load: LoadId
     table: int
@@ -213,7 +209,7 @@ class SealLoad(msgspec.Struct, frozen=True, array_like=True, tag="seal_load"):
 
 
 class PublishLoad(msgspec.Struct, frozen=True, array_like=True, tag="publish_load"):
-    """Show the rows of a sealed load, and end it."""
+    """Commit the rows of a sealed load and end it."""
 
     load: LoadId
     table: int
@@ -222,29 +218,29 @@ class PublishLoad(msgspec.Struct, frozen=True, array_like=True, tag="publish_loa
 
 
 class AbortLoad(msgspec.Struct, frozen=True, array_like=True, tag="abort_load"):
-    """End a load; nothing of it is ever shown."""
+    """End a load and discard its rows."""
 
     load: LoadId
 
 
 class ExpireLoad(msgspec.Struct, frozen=True, array_like=True, tag="expire_load"):
-    """A super found a load's lease over: it ends, unless it was renewed meanwhile."""
+    """A supervisor's abort of a load whose lease ran out; refused if it has been renewed since."""
 
     load: LoadId
     renewals: int
 
 
 class Pin(msgspec.Struct, frozen=True, array_like=True, tag="pin"):
-    """Pin tables as they are at this place: every storage process keeps its rows of them for a while.
+    """Makes every storage process keep a snapshot of tables at this log position.
 
-    It changes nothing. It is known to whoever reads by its own id; see `protocol.pins`.
+    The Config is unchanged. Readers refer to the pin by this message's id; see `protocol.pins`.
 
     Attributes
     ----------
     tables : tuple of int
         Catalog ids; empty for all tables that exist at this position.
     lease_s : float
-        How long, counted by each process from when this is delivered to it.
+        The snapshot's lifetime, which each process counts from delivery.
     """
 
     tables: tuple[int, ...]
@@ -285,7 +281,7 @@ class Command(msgspec.Struct, frozen=True, array_like=True, tag="command"):
 
 
 class Denied(msgspec.Struct, frozen=True, array_like=True, tag="denied"):
-    """In the place of a message whose sender may not order it; refused, with the reason, by every router."""
+    """Replaces a message that its sender was not authorised to submit. Every router refuses it."""
 
     reason: str
 

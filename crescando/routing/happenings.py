@@ -1,4 +1,7 @@
-"""What may happen to a cluster, as values that travel: its members, its ring, its tables."""
+"""Cluster events: serialisable records of changes to the members, the ring and the tables.
+
+`routing.history` and `rubberband.history` derive them from configuration messages.
+"""
 
 from __future__ import annotations
 
@@ -12,28 +15,27 @@ from crescando.types import ProcessId, Scope
 
 
 class Joined(msgspec.Struct, frozen=True, array_like=True, tag="joined"):
-    """A super joined, or a storage process, on standby."""
+    """A supervisor or a standby storage process joined."""
 
     process: ProcessId
 
 
 class Left(msgspec.Struct, frozen=True, array_like=True, tag="left"):
-    """A process left by its own will."""
+    """A process left at its own request."""
 
     process: ProcessId
 
 
 class Failed(msgspec.Struct, frozen=True, array_like=True, tag="failed"):
-    """A majority of the supers has voted a process out."""
+    """A process was declared failed and is no longer a member."""
 
     process: ProcessId
 
 
 class Unavailable(msgspec.Struct, frozen=True, array_like=True, tag="unavailable"):
-    """A process does not answer, and is the last of some ranges that lives.
+    """A process is not responding, but remains a member because it is the last live replica of `scope`.
 
-    It stays a member; reads of `scope` are refused, and so are writes of
-    whatever it holds, until it answers.
+    Until it responds, reads of `scope` and writes to any of its ranges are refused.
     """
 
     process: ProcessId
@@ -41,13 +43,13 @@ class Unavailable(msgspec.Struct, frozen=True, array_like=True, tag="unavailable
 
 
 class Available(msgspec.Struct, frozen=True, array_like=True, tag="available"):
-    """A process that did not answer does so again, or is needed no more."""
+    """An unavailable process is responding again, or is no longer needed."""
 
     process: ProcessId
 
 
 class Began(msgspec.Struct, frozen=True, array_like=True, tag="began"):
-    """A change of the keyspace has begun: its receivers are sent what is written from here on."""
+    """A ring change began. From this position, its receivers also get the writes to their new ranges."""
 
     change: MessageId
     transformation: Transformation
@@ -55,20 +57,20 @@ class Began(msgspec.Struct, frozen=True, array_like=True, tag="began"):
 
 
 class Readied(msgspec.Struct, frozen=True, array_like=True, tag="readied"):
-    """One copy of a change has arrived."""
+    """One range transfer of a ring change completed."""
 
     change: MessageId
     copy: int
 
 
 class Ended(msgspec.Struct, frozen=True, array_like=True, tag="ended"):
-    """A change of the keyspace is done: its ring is the ring."""
+    """A ring change completed, and the new ring is in effect."""
 
     change: MessageId
 
 
 class Dropped(msgspec.Struct, frozen=True, array_like=True, tag="dropped"):
-    """A change of the keyspace will not be: the ring stays as it was."""
+    """A ring change was cancelled, leaving the ring unchanged."""
 
     change: MessageId
     reason: str
@@ -87,7 +89,7 @@ Happening = (
 
 
 class Event(msgspec.Struct, frozen=True, array_like=True):
-    """Something that happened, and at which position of the order."""
+    """An event and its log position."""
 
     position: int
     what: Happening

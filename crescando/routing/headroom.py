@@ -24,7 +24,7 @@ class ReportHeadroom(msgspec.Struct, frozen=True, array_like=True, tag="headroom
 
 
 class Headroom(msgspec.Struct, frozen=True, array_like=True):
-    """The processes that are short of memory, in order, each with the largest write that it accepts."""
+    """The processes that are short of memory, sorted, each with the largest write that it accepts."""
 
     limits: tuple[tuple[ProcessId, int], ...] = ()
 

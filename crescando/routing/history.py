@@ -1,4 +1,4 @@
-"""The membership and catalog events of a configuration message, under any `StoreConfig`."""
+"""Derive membership and catalog events by comparing the Configs before and after a message."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def events_of(before: StoreConfig, message: Message, after: StoreConfig) -> tupl
 
 
 def unanswered(config: StoreConfig, process: ProcessId) -> Scope:
-    """Return the ranges of a pending process that have no responding replica."""
+    """Return the ranges of a suspected process (`StoreConfig.pending`) that have no responding replica."""
     silent = [x for x in config.replica_sets() if process in x.owners and config.pending.issuperset(x.owners)]
     return merged(tuple(sorted({each.key_range for each in silent})))
 

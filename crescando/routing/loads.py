@@ -1,20 +1,24 @@
-"""The atomic loads under way, and what each job has committed, as a value inside the configuration.
+"""The state of atomic bulk loads, an immutable value inside the Config.
 
-Rules of the file: whether a load is open is decided here and nowhere else, so that it is so at the
-same place of the order for all. A job's highest committed epoch is remembered, which makes a
-second commit of it a repeat that changes nothing, whoever orders it. Rows and bytes are the
-storage processes' matter. What must not happen is a `Refusal`.
+A client begins a load, stages rows directly on the storage processes, and then commits or aborts. Only the
+messages that control a load are logged; this module validates and applies them.
 
-=========  =====================  ============================================================
-write      rule                   what becomes of staged rows
-=========  =====================  ============================================================
-insert     keep, replace, fail    of keys that exist the old row stays, or the new one replaces
-                                  it, or nothing of the load is shown
-upsert                            new rows, or new values in the columns that are given
-update                            new values in the columns that are given, of keys that exist
-delete                            rows of these keys are removed
-overwrite                         the table consists of these rows, and no others
-=========  =====================  ============================================================
+Invariants:
+
+- Only this value determines whether a load is open, so all processes agree at each log position.
+- Each job's highest committed epoch is recorded, so a repeated commit by any client has no effect.
+- An invalid message raises `Refusal`.
+
+=========  ===============================================================================
+write      effect of the staged rows
+=========  ===============================================================================
+insert     New rows. For an existing key, the rule ``keep`` retains the old row,
+           ``replace`` takes the new one, and ``fail`` rejects the whole load.
+upsert     New rows, or new values for the given columns of existing keys.
+update     New values for the given columns of existing keys.
+delete     The rows with these keys are removed.
+overwrite  They replace the table's contents.
+=========  ===============================================================================
 """
 
 from __future__ import annotations
@@ -47,54 +51,51 @@ WRITES = ("insert", "upsert", "update", "delete", "overwrite")
 RULES = ("fail", "keep", "replace")
 
 LOADS_MAX = 1024
-"""Loads that may be open at once."""
+"""Maximum number of open loads."""
 
 JOBS_MAX = 1024
-"""Jobs of which the highest committed epoch is remembered: the one that committed longest ago gives way.
-No fewer than engines remember, which must not take for a repeat what is none here."""
+"""Number of most recently committed named jobs that are retained.
+
+Engines must not retain more, or they would ignore as a repeat a commit that is new here.
+"""
 
 NAMELESS_MAX = 256
-"""Committed jobs without a name that are remembered beside those: only who has lost the answer to its commit
-asks for one, and they must not displace any that can come again."""
+"""A separate limit for unnamed jobs, so that they do not evict named ones.
+
+An unnamed job is repeated only by a client that lost the reply to its commit.
+"""
 
 NAME_MAX = 200
-"""Characters of a job's name."""
+"""Maximum length of a job name, in characters."""
 
 PARTITION_MAX = (1 << 20) - 1
 ATTEMPT_MAX = (1 << 42) - 1
-"""What engines take for partitions and attempts."""
+"""The largest partition and attempt numbers that engines accept."""
 
 WINNERS_MAX = 1 << 16
-"""Partitions of one load."""
+"""Maximum number of partitions in one load."""
 
 LEASE_MS_MAX = 30 * 24 * 3_600_000
 
 _ENCODER = msgspec.msgpack.Encoder()
 
 _SENDERS: dict[type, str] = {ExpireLoad: "super", HaveLoad: "storage"}
-"""Which role orders what clients do not."""
+"""The required sender role of the messages that do not come from clients."""
 
 
 class Load(msgspec.Struct, frozen=True, array_like=True):
-    """A load that is open.
+    """An open load. The first fields are those of `BeginLoad`.
 
     Attributes
     ----------
-    id : LoadId
-    table : int
-    job : str
-    epoch : int
-    write, rule : str
-    columns : tuple of int
-    lease_ms : int
     renewals : int
-        How often the lease began anew.
+        How often the lease was renewed.
     sealed : bytes
-        The digest of the attempts that a seal has named; empty if it is not sealed.
+        The digest of the attempts named by `SealLoad`; empty if not sealed.
     is_closed : bool
-        Whether nothing more can be staged.
+        Whether staging has ended.
     have : tuple of (ProcessId, bytes)
-        Who has said that he has all of which attempts, by their digest.
+        The `HaveLoad` receipts: a storage process, and the digest of the attempts that it holds.
     """
 
     id: LoadId
@@ -117,15 +118,10 @@ class Load(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LoadOrder(msgspec.Struct, frozen=True):
-    """What a message does to a load at its place.
+    """An instruction to a storage process: what a logged message does to one load.
 
-    Attributes
-    ----------
-    kind : str
-        ``repeat``: nothing, since it was committed before.
-    load : Load
-    winners : tuple of Winner
-        Of a commit, or a seal.
+    The kind ``repeat`` does nothing, because the job has already committed that epoch. `winners` is set for
+    ``commit`` and ``seal``.
     """
 
     kind: Literal["begin", "commit", "seal", "publish", "abort", "repeat"]
@@ -134,36 +130,34 @@ class LoadOrder(msgspec.Struct, frozen=True):
 
 
 class Loads(msgspec.Struct, frozen=True, array_like=True):
-    """Every open load, and what jobs have committed.
+    """The open loads, oldest first, and the committed jobs.
 
-    Attributes
-    ----------
-    open : tuple of Load
-        In the order in which they began.
-    jobs : tuple of (int, str, int)
-        Table, job and highest committed epoch, in the order of their last commits.
+    `jobs` holds (table, job, highest committed epoch), least recently committed first.
     """
 
     open: tuple[Load, ...] = ()
     jobs: tuple[tuple[int, str, int], ...] = ()
 
     def find(self, load: LoadId) -> Load | None:
-        """Give an open load."""
+        """Return an open load by id, or None."""
         return next((each for each in self.open if each.id == load), None)
 
     def committed(self, table: int, job: str) -> int | None:
-        """Give the highest epoch that a job has committed into a table."""
+        """Return the highest epoch that a job has committed into a table, or None."""
         return next((epoch for t, name, epoch in self.jobs if (t, name) == (table, job)), None)
 
     def is_repeat(self, table: int, job: str, epoch: int) -> bool:
-        """Say whether a job has committed an epoch, or a later one."""
+        """Return whether a job has already committed this epoch or a later one."""
         if epoch == AT_COMMIT:
             return False
         committed = self.committed(table, job)
         return committed is not None and committed >= epoch
 
     def without_tables(self, tables: tuple[TableSchema, ...]) -> Loads:
-        """Return the loads and jobs that a catalog change leaves; a load ends with any of its columns."""
+        """Return the state after a catalog change, without the loads and jobs of dropped tables.
+
+        Dropping a column also aborts the loads that write it.
+        """
         left = {table.id: table for table in tables}
         after = Loads(
             tuple(
@@ -174,13 +168,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         return self if after == self else after
 
     def check(self, body: LoadMessage, role: str, tables: tuple[TableSchema, ...]) -> None:
-        """Refuse what may not take effect.
-
-        Raises
-        ------
-        Refusal
-            Naming the cause.
-        """
+        """Raise `Refusal` if a load message from a sender of this role must not take effect."""
         if role != _SENDERS.get(type(body), "client"):
             raise Refusal(f"a {role} may not submit {type(body).__name__}")
         known = {table.id: table for table in tables}
@@ -206,15 +194,9 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         return found
 
     def check_held(self, body: CommitLoad | SealLoad, holders: Iterable[ProcessId]) -> None:
-        """Refuse the end of a load of which somebody may lack something.
+        """Raise `Refusal` unless all `holders` have confirmed that they hold the winners' data.
 
-        So nobody has to wait for bytes where the end is executed: that they are all there was decided in the
-        order, for everybody.
-
-        Raises
-        ------
-        Refusal
-            Naming who has not said that he has all of it.
+        This ensures that no storage process has to wait for data while executing a commit.
         """
         if self.is_repeat(body.table, body.job, body.epoch):
             return
@@ -263,14 +245,14 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         if len(partitions) > WINNERS_MAX or partitions != sorted(set(partitions)):
             raise Refusal(f"a load can have at most {WINNERS_MAX} partitions, each named once, in order")
         if any(not _is_attempt(*winner[:2]) for winner in body.winners):
-            # An engine would refuse it, and keep for ever what is over here.
+            # Engines would reject the commit and keep the staged rows forever, although the load has ended.
             raise Refusal(
                 f"partition numbers must be between 0 and {PARTITION_MAX}, and attempt numbers between 0 "
                 f"and {ATTEMPT_MAX}"
             )
 
     def after(self, body: LoadMessage, at: LoadId) -> Loads:
-        """Give the loads after a message that takes effect."""
+        """Return the state after a message that passed `check`; `at` identifies the message."""
         match body:
             case BeginLoad():
                 if self.is_repeat(body.table, body.job, body.epoch):
@@ -297,11 +279,10 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 return self._committed(body)
 
     def _opened(self, *loads: Load) -> Loads:
-        """Give the same with other open loads."""
         return Loads(loads, self.jobs)
 
     def _changed(self, wanted: LoadId, *, is_renewed: bool = False, **changes: Any) -> Loads:
-        """Give the same with one load changed, whose lease may begin anew."""
+        """Return the state with one load's fields changed and, optionally, its lease renewed."""
         return self._opened(
             *(
                 load
@@ -323,7 +304,7 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
         return Loads(left, _remembered(jobs))
 
     def orders(self, body: object, after: Loads) -> tuple[LoadOrder, ...]:
-        """Give what a message did to loads, given those after it."""
+        """Return the instructions that result from a message, given the state after it."""
         found: list[LoadOrder] = []
         if isinstance(body, (CommitLoad, SealLoad, PublishLoad)) and self.is_repeat(
             body.table, body.job, body.epoch
@@ -343,30 +324,29 @@ class Loads(msgspec.Struct, frozen=True, array_like=True):
                 found.append(LoadOrder("publish", _named(load, body)))
             else:
                 found.append(LoadOrder("abort", load))
-        # Aborts give up reserved keys that a commit may want.
+        # Aborts come first, because they release reserved keys that a commit may need.
         found.sort(key=lambda order: order.kind != "abort")
         known = {load.id for load in self.open}
         return (*found, *(LoadOrder("begin", load) for load in after.open if load.id not in known))
 
 
 NO_LOADS = Loads()
-"""What a cluster begins with."""
 
 
 def _named(load: Load, end: CommitLoad | SealLoad | PublishLoad) -> Load:
-    """Give a load with the job and epoch that its end names, if it began without."""
+    """Fill in the job and epoch of a load that left them to be named at its commit."""
     if load.epoch != AT_COMMIT:
         return load
     return msgspec.structs.replace(load, job=end.job, epoch=end.epoch)
 
 
 def _is_before(load: Load, than: Load | BeginLoad) -> bool:
-    """Say whether a load is one of the same job, up to its epoch."""
+    """Return whether `by` belongs to the same job as `load` and has an equal or later epoch."""
     return (load.table, load.job) == (than.table, than.job) and load.epoch <= than.epoch
 
 
 def _remembered(jobs: Sequence[tuple[int, str, int]]) -> tuple[tuple[int, str, int], ...]:
-    """Give those of the committed jobs, in the order of their last commits, that are not forgotten yet."""
+    """Keep the most recent named and unnamed jobs, up to their limits."""
     nameless = [job for job in jobs if job[1].startswith(NAMELESS)]
     named = [job for job in jobs if not job[1].startswith(NAMELESS)]
     kept = {*named[-JOBS_MAX:], *nameless[-NAMELESS_MAX:]}
@@ -378,7 +358,7 @@ def _is_attempt(partition: int, attempt: int) -> bool:
 
 
 def digest_of(attempts: Iterable[tuple[int, int]]) -> bytes:
-    """Give what tells some attempts from others, each a partition and an attempt at it, by partition."""
+    """Return the digest of (partition, attempt) pairs, which must be sorted by partition."""
     return hashlib.blake2b(_ENCODER.encode(list(attempts)), digest_size=16).digest()
 
 

@@ -1,16 +1,16 @@
-"""Who is part of the system, and how votes of supers end a membership.
+"""The application processes that are members, and the supervisors' votes that expel them.
 
-Rules of the file: only unsuspected processes are remembered (RB13 §6.3), so a
-ring member that is no longer in `storages` has failed. A vote is kept until
-voter or accused is gone or the voter takes it back.
+A process is *convicted* while more than half of the supervisors, not counting itself, have voted against it.
+This can also result from another supervisor leaving.
 
-*When a suspicion takes effect.* The electorate of an accused process is every
-member super but itself. As soon as more than half of it has voted, by whatever
-message that comes to be (also because another super leaves), the accused is
-out, unless it is the last live replica of some arc: then it stays a member and
-is *pending*, for as long as the majority lasts. If several processes are due at
-one message they go one at a time, lowest `ProcessId` first, and both conditions
-are looked at anew after each.
+Invariants:
+
+- Failed processes are not recorded (RB13 §6.3): a ring member that is missing from `storages` has failed.
+- A vote lasts until it is withdrawn, or the voter or the accused is gone.
+- A convicted process is expelled, unless it is the last live replica of a key range. It then remains a
+  member, called *pending*.
+- Convicted processes are expelled one at a time, lowest `ProcessId` first, and both conditions are checked
+  again after each.
 """
 
 from __future__ import annotations
@@ -39,14 +39,10 @@ class Ownership(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """The unsuspected processes by role, and the open votes.
+    """The members by role, and the open votes.
 
-    Attributes
-    ----------
-    clients, storages, supers : frozenset of ProcessId
-        `storages` includes those on standby.
-    votes : frozenset of (accused, voter)
-        Accused and voter are members, the voter a super.
+    `storages` includes the standbys, and `supers` are the supervisors. Each vote is a pair of members,
+    (accused, voter).
     """
 
     clients: frozenset[ProcessId] = frozenset()
@@ -58,7 +54,7 @@ class Membership:
         return process in self.clients or process in self.storages or process in self.supers
 
     def joined(self, process: ProcessId) -> Membership:
-        """Give the membership with one process more, its role deciding where."""
+        """Return the membership with a process added under its role."""
         new = {process}
         match process.role:
             case "client":
@@ -71,7 +67,7 @@ class Membership:
                 raise ValueError(f"no process of role {role!r} can be a member")
 
     def without(self, process: ProcessId) -> Membership:
-        """Give the membership with one process less, its votes and those against it gone."""
+        """Return the membership without a process and the votes by or against it."""
         gone = {process}
         return Membership(
             self.clients - gone,
@@ -81,11 +77,11 @@ class Membership:
         )
 
     def voted(self, accused: ProcessId, voter: ProcessId) -> Membership:
-        """Give the membership with a vote more; `settled` draws the consequences."""
+        """Return the membership with a vote added. `settled` applies the consequences."""
         return replace(self, votes=self.votes | {(accused, voter)})
 
     def withdrawn(self, accused: ProcessId, voter: ProcessId) -> Membership:
-        """Give the membership with a vote less, if there was one."""
+        """Return the membership without a vote."""
         return replace(self, votes=self.votes - {(accused, voter)})
 
     def expelled(self, processes: Sequence[ProcessId]) -> Membership:
@@ -97,7 +93,7 @@ class Membership:
         return replace(after, votes=after.votes | votes)
 
     def convicted(self) -> tuple[ProcessId, ...]:
-        """Give the members against whom a majority of their electorate has voted, ascending."""
+        """Return the convicted members, sorted."""
         count: dict[ProcessId, int] = {}
         for accused, _ in self.votes:
             count[accused] = count.get(accused, 0) + 1
@@ -108,7 +104,7 @@ class Membership:
         )
 
     def settled(self, ring: Ownership) -> Membership:
-        """Give the membership after every suspicion that is due has taken effect."""
+        """Return the membership after expelling all convicted processes that are not last replicas."""
         for accused in self.convicted():
             if not self._is_last_replica(accused, ring):
                 return self.without(accused).settled(ring)

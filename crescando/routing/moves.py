@@ -1,4 +1,7 @@
-"""The values that describe a move, as they appear in messages and events."""
+"""The four kinds of ring change (*moves*) and their range transfers, as they appear in messages and events.
+
+A storage process's position on the ring determines which key ranges it stores. A standby has no position.
+"""
 
 from __future__ import annotations
 
@@ -8,21 +11,17 @@ from crescando.types import ProcessId, Scope
 
 
 class Expand(msgspec.Struct, frozen=True, array_like=True, tag="expand"):
-    """Give a standby process a position on the ring."""
+    """Place a standby process on the ring, at position `at`."""
 
     process: ProcessId
     at: int
 
 
 class Contract(msgspec.Struct, frozen=True, array_like=True, tag="contract"):
-    """Take a process off the ring.
+    """Remove a process from the ring.
 
-    Attributes
-    ----------
-    process : ProcessId
-    force : bool
-        Whether fewer copies may be left of a range than are promised, or than live now; one is
-        left in any case.
+    With `force`, a range may be left with fewer replicas than are configured or currently live, but never
+    with none.
     """
 
     process: ProcessId
@@ -30,14 +29,14 @@ class Contract(msgspec.Struct, frozen=True, array_like=True, tag="contract"):
 
 
 class Replace(msgspec.Struct, frozen=True, array_like=True, tag="replace"):
-    """Give a process's position to a standby process."""
+    """Replace a process with the standby `by`, at the same position."""
 
     process: ProcessId
     by: ProcessId
 
 
 class Rebalance(msgspec.Struct, frozen=True, array_like=True, tag="rebalance"):
-    """Give a process another position."""
+    """Move a process to the position `at`."""
 
     process: ProcessId
     at: int
@@ -47,7 +46,7 @@ Transformation = Expand | Contract | Replace | Rebalance
 
 
 class Copy(msgspec.Struct, frozen=True, array_like=True):
-    """One instruction: the sender copies its rows of some ranges to the receiver."""
+    """One range transfer: the sender copies its rows in `scope` to the receiver."""
 
     sender: ProcessId
     receiver: ProcessId

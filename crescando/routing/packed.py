@@ -1,11 +1,14 @@
-"""Submissions and deliveries as they travel: all columns of one in one piece of bytes.
+"""The wire format of submissions and deliveries, with all header columns in one byte string.
 
-Rules of the file: what is packed comes back as it was, types, lengths and all,
-and equal batches have equal bytes; what does not add up is refused. A column
-that nearly always says the same (one kind, one table, one point for each
-message) does not travel: `form` says so, and receivers share one array for it.
-Columns of 8-byte numbers come first, so that each begins aligned; they are
-views of the bytes, which hold nothing else and so pin nothing else.
+A column with its usual content (one kind, one table, one ring position per message) is omitted. The `flags`
+field records which columns are present, and receivers share a read-only array for the others.
+
+Invariants:
+
+- Unpacking restores the values, types and lengths. Inconsistent input raises `ValueError`.
+- Equal batches pack to equal bytes.
+- Columns of 8-byte values come first, so all are aligned.
+- Unpacked columns are views of `columns`, so they do not keep the payload alive.
 """
 
 from __future__ import annotations
@@ -23,10 +26,10 @@ from crescando.types import MessageKind, ProcessId, Scope
 _UINT8, _UINT32, _UINT64, _INT64 = map(np.dtype, ("<u1", "<u4", "<u8", "<i8"))
 
 _KIND = 3
-"""These bits of a form are the kind of all messages; without them kinds travel as a column."""
+"""Flag bits that hold the kind of all messages, or 0 if there is a kind column."""
 
 _TABLES, _REPLICAS, _RANGES, _SPANS, _SCOPES = 4, 8, 16, 32, 64
-"""What travels as a column: tables, replica offsets, offsets of ranges, their high ends, scopes."""
+"""Flags for the optional columns: tables, replica offsets, range offsets, upper bounds and scopes."""
 
 _SUBMISSION_FORMS = _KIND | _TABLES | _REPLICAS | _RANGES | _SPANS
 _DELIVERY_FORMS = _KIND | _TABLES | _SCOPES
@@ -35,19 +38,11 @@ _DELIVERY_TYPES = _INT64, _INT64, _UINT8, _INT64, _INT64, _INT64
 
 
 class PackedSubmission(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A `Submission` on its way.
+    """The wire form of a `Submission` of `n` messages.
 
-    Attributes
-    ----------
-    form : int
-        Which columns travel.
-    n : int
-        Number of messages.
-    table : int
-        The table of all of them, if no column says it.
-    columns : bytes
-        Payload offsets and low ends of ranges; then, as far as `form` says so, high ends,
-        offsets of ranges, tables, replica offsets and kinds.
+    `columns` holds the payload offsets and the lower range bounds, followed by whichever of these `flags`
+    selects: upper bounds, range offsets, tables, replica offsets, kinds. `table` applies to all messages if
+    there is no table column.
     """
 
     sender: ProcessId
@@ -62,7 +57,11 @@ class PackedSubmission(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 class PackedDelivery(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """A `Delivery` on its way; as `PackedSubmission`, with numbers and positions for the low ends."""
+    """The wire form of a `Delivery` of `n` messages.
+
+    `columns` holds the payload offsets, numbers and positions, followed by whichever of these `flags`
+    selects: scopes, tables, kinds.
+    """
 
     sender: ProcessId
     scopes: tuple[Scope, ...]
@@ -76,22 +75,19 @@ class PackedDelivery(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
 
 _SHARED_MAX = 1024
-"""Longer columns are made anew; few batches have that many messages."""
+"""Longer columns, which are rare, are allocated on demand."""
 
 _FEW = 128
-"""Columns of at most so many are kept ready."""
+"""Views up to this length are created in advance."""
 
 _TABLES_MAX = 64
-"""For so many tables the constant columns are kept."""
+"""Maximum number of tables with a cached constant column."""
 
 
 class _Constant:
-    """Columns of one value, or of ascending numbers: pieces of one array that nobody can write to.
+    """A constant or ascending column of any length, served as views of one read-only array.
 
-    Attributes
-    ----------
-    few : list of ndarray
-        The columns of 0 to `_FEW` values.
+    ``short[n]`` is the view of length n, up to `_FEW`.
     """
 
     def __init__(self, make: Callable[[int], NDArray[Any]]) -> None:
@@ -101,13 +97,13 @@ class _Constant:
         self.few = [self._whole[:n] for n in range(_FEW + 1)]
 
     def column(self, n: int) -> NDArray[Any]:
-        """Give n values."""
+        """Return the first `n` values."""
         if n <= _FEW:
             return self.few[n]
         return self._whole[:n] if n <= _SHARED_MAX else _frozen(self._make(n))
 
     def is_in(self, data: bytes) -> bool:
-        """Say whether these are the bytes of such a column."""
+        """Return whether `data` is the encoding of such a column."""
         size = len(data)
         if size <= len(self._bytes):
             return self._bytes.startswith(data)
@@ -133,32 +129,26 @@ def _of_table(table: int) -> _Constant:
     known = _OF_TABLE.get(table)
     if known is None:
         if len(_OF_TABLE) >= _TABLES_MAX:
-            # A peer may name as many tables as it likes.
+            # Table ids come from peers, so the cache must be bounded.
             _OF_TABLE.clear()
         known = _OF_TABLE[table] = _same(table, _INT64)
     return known
 
 
 def _kind_of(kinds: bytes) -> int:
-    """Give the one kind of all messages, or 0."""
+    """Return the kind shared by all messages, or 0."""
     if kinds and kinds[0] in _KINDS and kinds == kinds[:1] * len(kinds):
         return kinds[0]
     return 0
 
 
 def _is_one(column: bytes) -> bool:
-    """Say whether a column of 8-byte numbers holds the same one everywhere."""
+    """Return whether all values in a non-empty column of 8-byte numbers are equal."""
     return len(column) == 8 or (bool(column) and column == column[:8] * (len(column) >> 3))
 
 
 def pack_submission(batch: Submission) -> PackedSubmission:
-    """Give a submission as it travels.
-
-    Raises
-    ------
-    TypeError
-        If its columns are not of the types and lengths that `Submission` states.
-    """
+    """Return the wire form; raises `TypeError` if a column has the wrong type or length."""
     kind, table, replica, payloads = batch.kind, batch.table, batch.replica_offset, batch.payload_offsets
     ranges, low, high = batch.range_offsets, batch.range_low, batch.range_high
     types = kind.dtype, table.dtype, replica.dtype, ranges.dtype, low.dtype, high.dtype, payloads.dtype
@@ -199,17 +189,11 @@ def pack_submission(batch: Submission) -> PackedSubmission:
 
 
 def unpack_submission(packed: PackedSubmission) -> Submission:
-    """Give the submission that `pack_submission` took.
-
-    Raises
-    ------
-    ValueError
-        If it is malformed: no such form, or columns of other lengths.
-    """
+    """Reverse `pack_submission`; raises `ValueError` for unknown flags or inconsistent lengths."""
     form, n, data = packed.form, packed.n, packed.columns
     size = len(data)
     if 0 < form <= _KIND and 0 < n < _FEW and size == 16 * n + 8:
-        # Few messages of one kind, table and point each: by far most submissions.
+        # Fast path: few messages, of one kind and table, each with a single ring position.
         points = np.frombuffer(data, _UINT64, n, 8 * n + 8)
         table = (_OF_TABLE.get(packed.table) or _of_table(packed.table)).few[n]
         return Submission(
@@ -228,8 +212,7 @@ def unpack_submission(packed: PackedSubmission) -> Submission:
         )
     if n < 0 or form & ~_SUBMISSION_FORMS:
         raise ValueError("unknown submission format")
-    # What is left beside the columns of known lengths belongs to ranges: one for each message,
-    # unless their offsets say otherwise.
+    # The number of ranges follows from the bytes left over by the columns of known length.
     known = 8 * (n + 1)
     known += (8 * (n + 1) if form & _RANGES else 0) + (8 * n if form & _TABLES else 0)
     known += (4 * n if form & _REPLICAS else 0) + (0 if form & _KIND else n)
@@ -279,13 +262,7 @@ def unpack_submission(packed: PackedSubmission) -> Submission:
 
 
 def pack_delivery(part: Delivery) -> PackedDelivery:
-    """Give a delivery as it travels.
-
-    Raises
-    ------
-    TypeError
-        If its columns are not of the types and lengths that `Delivery` states.
-    """
+    """Return the wire form; raises `TypeError` if a column has the wrong type or length."""
     number, position, kind, table = part.number, part.position, part.kind, part.table
     scope, payloads = part.scope, part.payload_offsets
     n = len(number)
@@ -318,16 +295,10 @@ def pack_delivery(part: Delivery) -> PackedDelivery:
 
 
 def unpack_delivery(packed: PackedDelivery) -> Delivery:
-    """Give the delivery that `pack_delivery` took.
-
-    Raises
-    ------
-    ValueError
-        If it is malformed: no such form, or columns of other lengths.
-    """
+    """Reverse `pack_delivery`; raises `ValueError` for unknown flags or inconsistent lengths."""
     form, n, data = packed.form, packed.n, packed.columns
     if 0 < form <= _KIND and 0 < n <= _FEW and len(data) == 24 * n + 8:
-        # Few messages of one kind, table and scope: by far most deliveries.
+        # Fast path: few messages, of one kind, table and scope.
         words = np.frombuffer(data, _INT64)
         return Delivery(
             packed.sender,

@@ -56,7 +56,7 @@ class ReplicaSet(NamedTuple):
 
 
 class Transfer(Protocol):
-    """A range transfer in progress."""
+    """A range transfer in progress; see `rubberband.transfers.RangeTransfer` for the fields."""
 
     @property
     def change(self) -> MessageId: ...

@@ -310,7 +310,7 @@ class TableConfig:
             if body is None:
                 return {}
             if not isinstance(body, Join | Leave | Suspect | Trust | Expel):
-                self._after(body, message, is_strict=True)  # For its refusals.
+                self._after(body, message, is_strict=True)  # Called only to raise refusals.
             joiner = set() if message.sender.role == "client" else {message.sender}
             return dict.fromkeys(sorted(self.storages | self.supers | joiner), ())
         choices = self._choices(message.sender, message.table, is_read=message.kind is MessageKind.READ)

@@ -1,8 +1,10 @@
-"""The acceptor role: what was promised, and what was voted for.
+"""The Paxos acceptor: one member's promises and votes.
 
-Rules of the file: a promise never goes back (INV-1); a vote is replaced only
-by a vote of a ballot at least as high (INV-2); votes are forgotten only below
-the trim watermark, where every member has learned, or a snapshot stands in.
+Invariants:
+
+- The promised ballot never decreases (INV-1).
+- A vote is replaced only by one with an equal or higher ballot (INV-2).
+- Votes are discarded only up to `trimmed`: instances that every member has learned or a snapshot covers.
 """
 
 from __future__ import annotations
@@ -18,7 +20,7 @@ V = TypeVar("V")
 
 @dataclass(slots=True)
 class Acceptor(Generic[V]):
-    """One member's promises and votes (Lamport 2001, §2.2)."""
+    """The highest ballot promised, and the latest vote in each instance (Lamport 2001, §2.2)."""
 
     promised: Ballot = NO_BALLOT
     votes: dict[int, Vote[V]] = field(default_factory=dict)
@@ -36,18 +38,17 @@ class Acceptor(Generic[V]):
         if message.ballot < self.promised:
             return Nack(self.promised)
         self.promised = message.ballot
-        # An instance below the trim watermark is decided and learned by all: the
-        # vote is not needed any more, but the answer is true and must be given.
+        # A trimmed instance is already decided. The vote need not be stored, but the leader needs the reply.
         if message.instance > self.trimmed:
             self.votes[message.instance] = Vote(message.instance, message.ballot, message.value)
         return Accepted(message.ballot, message.instance)
 
     def votes_from(self, first: int) -> list[Vote[V]]:
-        """Give the votes of instances from `first` on, ascending."""
+        """Return the votes for the instances from `first` on, ascending."""
         return [self.votes[instance] for instance in sorted(self.votes) if instance >= first]
 
     def trim(self, instance: int) -> None:
-        """Forget votes up to `instance`."""
+        """Discard the votes up to and including `instance`."""
         if instance <= self.trimmed:
             return
         if instance - self.trimmed <= len(self.votes):
@@ -55,6 +56,6 @@ class Acceptor(Generic[V]):
             for gone in range(self.trimmed + 1, instance + 1):
                 votes.pop(gone, None)
         else:
-            # A snapshot may lie a long history ahead.
+            # A snapshot can be far ahead, so do not iterate over the gap.
             self.votes = {known: vote for known, vote in self.votes.items() if known > instance}
         self.trimmed = instance

@@ -1,8 +1,8 @@
-"""Members compare the digests of their state machines; one that differs from a majority stops.
+"""Detect diverged members by comparing the digests of their state machines.
 
-A router plug-in that is not deterministic makes its router route differently
-from all others. Nothing in the order itself would show that; the digest after
-each change of the state does.
+A nondeterministic routing plug-in makes routers disagree although their logs are equal. Each member therefore
+reports an *attestation*, its digest after a state change, in its heartbeat replies. The leader announces the
+majority's digest, and a member that differs from it stops.
 """
 
 from __future__ import annotations
@@ -16,41 +16,41 @@ from crescando.consensus.quorum import Membership
 from crescando.types import ProcessId
 
 REMEMBERED = 64
-"""Own digests kept: members report their newest, and lag behind each other a little."""
+"""Own digests retained. Members report only their newest, and lag slightly behind each other."""
 
 
 @dataclass(slots=True)
 class Attestations:
-    """This member's own digests, and what it has been told of others'."""
+    """This member's recent digests by instance, and the newest reported by each peer."""
 
     own: dict[int, bytes] = field(default_factory=dict)
     reported: dict[ProcessId, Attestation] = field(default_factory=dict)
 
     @property
     def newest(self) -> Attestation | None:
-        """The last one stated by this member."""
+        """This member's latest attestation."""
         if not self.own:
             return None
         instance = next(reversed(self.own))
         return Attestation(instance, self.own[instance])
 
     def state(self, instance: int, digest: bytes) -> None:
-        """Remember an own digest."""
+        """Record this member's digest after an instance."""
         self.own[instance] = digest
         while len(self.own) > REMEMBERED:
             del self.own[next(iter(self.own))]
 
     def report(self, peer: ProcessId, attestation: Attestation | None) -> None:
-        """Remember the newest of another member."""
+        """Record a peer's newest attestation."""
         if attestation is not None:
             self.reported[peer] = attestation
 
     def keep(self, peers: Collection[ProcessId]) -> None:
-        """Forget what others than these have reported."""
+        """Discard the reports of all other processes."""
         self.reported = {peer: attested for peer, attested in self.reported.items() if peer in peers}
 
     def agreed(self, membership: Membership) -> Attestation | None:
-        """Give the newest that a majority of the members attest to, this one counted as one voice."""
+        """Return the newest attestation shared by a majority, counting this member."""
         counts: Counter[tuple[int, bytes]] = Counter()
         for member, attestation in self.reported.items():
             if member in membership.members:
@@ -62,7 +62,7 @@ class Attestations:
         return Attestation(*max(found)) if found else None
 
     def differs(self, agreed: Attestation | None) -> bool:
-        """Say whether this member's own digest is not the one agreed upon."""
+        """Return whether this member's digest contradicts the majority's."""
         if agreed is None:
             return False
         mine = self.own.get(agreed.instance)

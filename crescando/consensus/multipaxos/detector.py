@@ -1,9 +1,8 @@
-"""When silence means failure: the time since a leader was heard, judged by its own rhythm.
+"""An adaptive timeout by which a follower detects a failed leader.
 
-Rules of the file: a pause of this very process is not held against the leader,
-since what it said meanwhile is still in our queue; a leader whose heartbeats
-come irregularly (a busy machine, a slow link) is given more time, up to a
-bound, so that load alone does not unseat it.
+Irregular heartbeats, as on a busy machine or a slow link, extend the timeout up to a bound, so that load
+alone does not depose a leader. After a pause of its own process, the follower resets the detector, because
+the leader's messages may still be queued.
 """
 
 from __future__ import annotations
@@ -11,32 +10,29 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 
 GAPS = 4.0
-"""Silence of this many of the longest recent gaps is still patience, not failure."""
+"""The timeout is this multiple of the longest recent gap between the leader's messages."""
 
 PATIENCE = 3.0
-"""A leader is never given more than this many election times."""
+"""Upper bound of the timeout, as a multiple of ``election_s``."""
 
 DECAY = 0.95
-"""How much of the longest gap is remembered at the next heartbeat; half after some fourteen."""
+"""Factor applied to the longest gap at each heartbeat, which halves it after about 14."""
 
 
 @dataclass(slots=True)
 class Detector:
-    """A leader's heartbeats as one follower hears them.
-
-    Parameters
-    ----------
-    election_s : float
-        Silence after which a leader with a steady rhythm is doubted.
+    """Tracks the arrival times of one leader's messages.
 
     Attributes
     ----------
-    heard_s : float
-        When it was heard last.
+    election_s : float
+        The minimum timeout, which applies while heartbeats are regular.
+    last_seen_s : float
+        When the leader's last message arrived.
     gap_s : float
-        The longest of the recent gaps.
-    limit_s : float
-        Silence after which the leader is doubted.
+        The longest recent gap between its messages.
+    timeout_s : float
+        The current timeout.
     """
 
     election_s: float
@@ -52,22 +48,21 @@ class Detector:
         self.limit_s = min(max(self.election_s, GAPS * gap_s), PATIENCE * self.election_s)
 
     def hear(self, now_s: float) -> None:
-        """Note a sign of life: any message of the leader's."""
+        """Record any message from the leader."""
         gap_s = now_s - self.heard_s
         if gap_s > self.gap_s:
             self._remember(gap_s)
         self.heard_s = now_s
 
     def beat(self, now_s: float) -> None:
-        """Note a heartbeat; with each, long gaps of the past count for less."""
+        """Record a heartbeat, which also decays the longest gap."""
         self._remember(self.gap_s * DECAY)
         self.hear(now_s)
 
     def follow(self, now_s: float) -> None:
-        """Begin with another leader."""
+        """Restart the timeout and forget past gaps."""
         self.heard_s = now_s
         self._remember(0.0)
 
     def is_silent(self, now_s: float) -> bool:
-        """Say whether the leader has been silent for too long."""
         return now_s >= self.heard_s + self.limit_s

@@ -1,10 +1,8 @@
-"""One member's view of who leads, and its own candidacy.
+"""Track the current leader and decide when this member starts an election.
 
-Rules of the file: this decides *when* to stand for election and with which
-attempt, never whether a ballot is safe; that is the acceptors' business. A
-member that has just heard a leader, promised a candidate or lost an election
-waits for a time of its own, drawn at random, so that candidates do not meet
-again and again.
+This affects only liveness; the acceptors ensure safety. An election begins with a *pre-vote*, which asks
+whether a majority would support a ballot. After campaigning, promising another candidate or stepping down, a
+member waits for a random time so that candidates do not keep colliding.
 """
 
 from __future__ import annotations
@@ -19,27 +17,22 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True)
 class Election:
-    """When this member stands for election.
-
-    Parameters
-    ----------
-    election_s : float
-        Silence after which a leader is doubted.
-    epoch : int
-    rng : random.Random
+    """One member's election timer and candidacy.
 
     Attributes
     ----------
+    election_s : float
+        The base election timeout.
     followed : ProcessId or None
-        Whom this member takes for the leader.
+        The presumed leader.
     attempt : int
-        Of its last canvass.
+        The ballot number of this member's last pre-vote.
     highest : int
-        The highest attempt it has heard of.
+        The highest ballot number seen.
     granted : set of ProcessId or None
-        Who would vote for it; None if it does not canvass.
+        The members that granted the pre-vote; None if none is running.
     campaign_at_s : float or None
-        When it will stand; None while it follows a leader.
+        When to start a pre-vote; None while following a leader.
     """
 
     election_s: float
@@ -58,18 +51,18 @@ class Election:
 
     @property
     def wake_at_s(self) -> float:
-        """When there may be something to do."""
+        """When `is_due` should next be checked."""
         if self.campaign_at_s is not None:
             return self.campaign_at_s
         return self.detector.heard_s + self.detector.limit_s
 
     def note(self, ballot: Ballot) -> None:
-        """Learn that a ballot exists."""
+        """Record a ballot, so that the next attempt is higher."""
         if ballot.attempt > self.highest:
             self.highest = ballot.attempt
 
     def follow(self, leader: ProcessId, now_s: float) -> None:
-        """Take somebody for the leader, and note this sign of life."""
+        """Accept the sender of a message as the leader, and cancel any candidacy."""
         if self.followed != leader:
             self.followed = leader
             self.detector.follow(now_s)
@@ -78,48 +71,48 @@ class Election:
         self.granted = None
 
     def hears_leader(self, now_s: float) -> bool:
-        """Whether there is a leader that need not be doubted."""
+        """Return whether a leader is known and has not timed out."""
         return self.followed is not None and not self.detector.is_silent(now_s)
 
     def doubt_at_once(self, peer: ProcessId, now_s: float) -> None:
-        """Suspect a leader whose session has ended, or cannot be had."""
+        """Campaign almost immediately if `peer`, whose connection failed, is the leader."""
         if peer == self.followed:
-            # The spread keeps the followers from canvassing against each other.
+            # The jitter keeps followers from starting their pre-votes simultaneously.
             self.followed = None
             self.campaign_at_s = now_s + self.rng.uniform(0.0, 0.02 * self.election_s)
 
     def forgive(self, now_s: float) -> None:
-        """Do not hold a pause of this very process against the leader."""
+        """Restart the timeout after a pause of this process, which is not the leader's fault."""
         self.detector.follow(now_s)
         self.campaign_at_s = None
 
     def is_due(self, now_s: float) -> bool:
-        """Whether to stand now."""
+        """Return whether to start a pre-vote now; forgets a leader that has timed out."""
         if self.campaign_at_s is None and self.detector.is_silent(now_s):
             self.followed = None
             self.campaign_at_s = now_s
         return self.campaign_at_s is not None and now_s >= self.campaign_at_s
 
     def canvass(self, me: ProcessId, promised: Ballot, now_s: float) -> None:
-        """Begin to ask who would vote for this member."""
+        """Choose a ballot number above all known ones, and grant it to this member."""
         self.attempt = max(self.highest, promised.attempt) + 1
         self.granted = {me}
         self._wait(now_s)
 
     def open(self, ballot: Ballot, now_s: float) -> None:
-        """Enough would: the ballot is opened."""
+        """Record that the pre-vote succeeded, and schedule a retry in case phase 1 fails."""
         self.granted = None
         self.note(ballot)
         self._wait(now_s)
 
     def stand_back(self, now_s: float) -> None:
-        """Somebody else has opened a ballot."""
+        """Back off, because another candidate has opened a ballot."""
         self.followed = None
         self.granted = None
         self._wait(now_s)
 
     def lose(self, now_s: float) -> None:
-        """This member leads no more, or will not."""
+        """Back off after losing the leadership or an election."""
         self.followed = None
         self.granted = None
         self.detector.follow(now_s)

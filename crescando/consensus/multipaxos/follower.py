@@ -1,9 +1,12 @@
-"""What every member does whoever leads: vote, learn, follow, and catch up.
+"""The behaviour common to all Multi-Paxos members: voting, learning, following and catching up.
 
-Rules of the file: a member votes in an instance only when it has learned
-everything up to alpha instances before it (INV-7): only then does it know by whom the
-instance is decided, and does it hold what was decided before. It learns from
-its own votes of the leader's ballot, from a tail of values, or from a snapshot.
+A member learns a decided value from its own vote under the leader's ballot, by fetching it from a peer, or
+from a snapshot.
+
+Invariants:
+
+- A member votes in instance j only after learning instance j - alpha, where alpha is the window size (INV-7).
+  Only then does it know which membership decides j and hold the earlier decisions.
 """
 
 from __future__ import annotations
@@ -39,18 +42,16 @@ from crescando.types import ProcessId
 V = TypeVar("V")
 
 FETCH_INSTANCES_MAX = 64
-"""Values in one `Decided`; keeps a catch-up message near the size of a few batches."""
+"""Maximum number of values in one `Decided` message."""
 
 FETCH_BYTES_MAX = 8 << 20
 
 
 class Follower(ABC, Generic[V]):
-    """The acceptor, the learner and the memory of one member; `Replica` adds what it takes to lead.
+    """The acceptor, learner and membership state of one member. `Replica` adds leading.
 
-    Attributes
-    ----------
-    is_member : bool
-        Whether this router knows itself to be in the newest membership.
+    `is_member` is true if this router knows that it is in the newest membership. A joining router does not
+    know the members until it has received a snapshot.
     """
 
     def __init__(
@@ -65,7 +66,7 @@ class Follower(ABC, Generic[V]):
         self.attestations = Attestations()
         self.is_dismissed = False
         self.is_member = self._is_informed = me in membership.members
-        # Who is listened to without further questions: none before this router knows the members.
+        # Senders whose frequent messages skip the membership checks of `Replica.on_message`.
         self._fellows = frozenset(membership.members if self._is_informed else ())
         self._peers = tuple(member for member in membership.members if member != me)
         self._election = Election(timing.election_s, epoch, rng)
@@ -77,15 +78,15 @@ class Follower(ABC, Generic[V]):
 
     @abstractmethod
     def _follow(self, ballot: Ballot, now_s: float) -> None:
-        """A message of a ballot at least as high as promised: its opener leads us."""
+        """Follow the owner of a ballot that is at least as high as the promised one."""
 
     @abstractmethod
     def _resign(self, now_s: float) -> None:
-        """Lead no more, if this member does."""
+        """Step down, if this member is the leader or a candidate in phase 1."""
 
     @abstractmethod
     def _find_peers(self) -> None:
-        """Learn with whom this member has to do, and speak to whoever is new among them."""
+        """Recompute the peers after a membership change, and contact the new ones."""
 
     @property
     def is_informed(self) -> bool:
@@ -118,7 +119,7 @@ class Follower(ABC, Generic[V]):
 
     @property
     def _first_undecided(self) -> int:
-        """The first instance whose membership may still be asked for."""
+        """The first instance whose membership must be retained."""
         return self.learned + 1
 
     def _on_accept(self, peer: ProcessId, message: Accept[V], now_s: float) -> None:
@@ -129,8 +130,7 @@ class Follower(ABC, Generic[V]):
         if message.chosen > self.learner.learned:
             self._learn_up_to(message.ballot, message.chosen)
         if not self._is_informed or not self._is_within_alpha(message.instance):
-            # Voted for when this member has caught up: until then it does not know by whom
-            # the instance is decided, nor does it hold what was decided before.
+            # Defer the vote until this member has caught up (INV-7).
             for decided in [known for known in self._held if known <= message.chosen]:
                 del self._held[decided]
             self._held[message.instance] = (peer, message)
@@ -146,17 +146,17 @@ class Follower(ABC, Generic[V]):
         return Promise(prepare.ballot, ordered, self.learned, self.learner.trimmed)
 
     def _release_held(self) -> None:
-        """Vote for what has waited for this member to catch up."""
+        """Vote on the deferred proposals that are now within the window."""
         for instance in [known for known in self._held if self._is_within_alpha(known)]:
             peer, message = self._held.pop(instance)
-            # Also for what was learned meanwhile: whoever proposed it may not have learned it.
+            # Vote even if the instance was learned meanwhile: the proposer may not have learned it.
             self._send(peer, self.acceptor.on_accept(message))
 
     def _learn_up_to(self, ballot: Ballot, chosen: int) -> None:
-        """Learn what the opener of `ballot` says is decided, from votes of that ballot.
+        """Learn the instances up to `chosen`, which the leader reports as decided; fetch any that are
+        missing.
 
-        A vote of the same ballot holds the very value its opener proposed in
-        that instance; a vote of another ballot proves nothing.
+        A vote under the same ballot holds the value that this leader proposed. Other votes prove nothing.
         """
         learner, votes = self.learner, self.acceptor.votes
         for instance in range(learner.learned + 1, min(chosen, learner.learned + len(votes)) + 1):
@@ -168,7 +168,7 @@ class Follower(ABC, Generic[V]):
             self._fetch(ballot.node)
 
     def _advance(self) -> None:
-        """Give out what has become contiguous; changes of the membership end here."""
+        """Output the newly contiguous instances. Membership changes are applied here and output as no-ops."""
         out, memberships = self._out, self.memberships
         for instance, value in self.learner.advance():
             if isinstance(value, Change):
@@ -233,8 +233,8 @@ class Follower(ABC, Generic[V]):
         return self._fetching is not None and self._fetching[0] == peer
 
     def _fetch(self, peer: ProcessId) -> None:
-        # One request at a time; the next heartbeat asks again if it was in vain.
-        # One that holds nothing begins with a snapshot, which tells the membership too.
+        # One request at a time. A joiner asks for instance 0 to get a snapshot, which includes the
+        # membership.
         first = self.learned + 1 if self._is_informed else 0
         if peer != self.me and self._fetching != (peer, first):
             self._fetching = (peer, first)
@@ -263,7 +263,7 @@ class Follower(ABC, Generic[V]):
         self._fetching = None
         if self._is_informed and message.instance <= self.learned:
             return
-        # Values learned in this very turn are part of the snapshot's past.
+        # The snapshot includes the values learned earlier in this turn.
         self._out.learned.clear()
         self._out.install = (message.instance, message.state)
         self.learner.jump(message.instance)
@@ -271,7 +271,7 @@ class Follower(ABC, Generic[V]):
         self.memberships = Memberships.decode(message.memberships)
         self._is_informed = True
         self._out.membership = self.memberships.newest
-        # What a leader was about to propose anew lies in the snapshot's past.
+        # A leader's pending re-proposals are obsolete.
         self._resign(now_s)
         self._advance()
 

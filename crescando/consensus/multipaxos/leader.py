@@ -1,14 +1,14 @@
-"""The proposer role of one ballot: phase 1 once, then a window of open instances.
+"""The Paxos proposer for one ballot: phase 1 once, then phase 2 for a window of open instances.
 
-Rules of the file: a leader proposes in an instance at most one value per
-ballot (INV-4), and nothing before a quorum of the membership that governs the
-instance has promised (INV-8); what phase 1 found voted for is proposed again, holes
-below the highest vote become no-ops; an instance is decided when a quorum of
-its own membership has accepted it.
+Promises keep accumulating after phase 1, because a membership change can require those of new members. Each
+instance is checked against its own membership.
 
-Phase 1 never quite ends: when a membership changes, a leader may need the
-promises of new members before it goes on. Promises therefore gather, and each
-instance asks whether there are enough of them for it.
+Invariants:
+
+- At most one value is proposed per instance and ballot (INV-4).
+- Proposing requires promises, and deciding requires votes, from a quorum of the membership that governs the
+  instance (INV-8).
+- Values found in phase 1 are proposed again. Gaps below the highest such vote become no-ops.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ V = TypeVar("V")
 
 
 class Open(msgspec.Struct, Generic[V]):
-    """An instance that is proposed and not yet decided."""
+    """A proposed, undecided instance: its value and the members that have accepted it."""
 
     value: V | Change | None
     accepted: set[ProcessId] = set()
@@ -36,26 +36,22 @@ class Open(msgspec.Struct, Generic[V]):
 
 @dataclass(slots=True)
 class Leader(Generic[V]):
-    """A proposer of one ballot.
-
-    Parameters
-    ----------
-    ballot : Ballot
-    first : int
-        The lowest instance this proposer did not know to be decided.
+    """The proposer's state for one ballot. `Replica` sends the messages.
 
     Attributes
     ----------
+    first : int
+        The lowest instance not known to be decided when the ballot was opened.
     promised : set of ProcessId
+        The members that have promised the ballot.
     votes : dict of int to Vote
-        The vote that binds each instance not proposed yet.
+        For each instance not yet proposed, the prior vote whose value must be proposed again.
     last_vote : int
-        The highest instance for which a promise named a vote.
+        The highest instance for which a promise reported a vote.
     is_prepared : bool
-        Whether enough have promised for the first open instance.
+        Whether phase 1 has succeeded for the first instance.
     next_instance : int
-        The lowest instance not proposed by this ballot.
-    open : dict of int to Open
+        The lowest instance not yet proposed under this ballot.
     """
 
     ballot: Ballot
@@ -72,13 +68,13 @@ class Leader(Generic[V]):
         self.next_instance = self.first
 
     def on_promise(self, peer: ProcessId, promise: Promise[V]) -> None:
-        """Count a promise, and keep the votes that bind what is not proposed yet."""
+        """Count a promise, and keep the highest prior vote for each instance not yet proposed."""
         if promise.ballot != self.ballot or peer in self.promised:
             return
         self.promised.add(peer)
         for vote in promise.votes:
             if vote.instance < self.next_instance:
-                # A quorum had promised before this instance was proposed: that one sufficed.
+                # Already proposed, with the promises of an earlier quorum.
                 continue
             self.last_vote = max(self.last_vote, vote.instance)
             known = self.votes.get(vote.instance)
@@ -86,9 +82,9 @@ class Leader(Generic[V]):
                 self.votes[vote.instance] = vote
 
     def may_propose(self, membership: Membership) -> bool:
-        """Say whether enough have promised for an instance that `membership` governs."""
+        """Return whether a quorum of `membership` has promised."""
         if membership is self._quorate:
-            # Promises are only ever added.
+            # Promises are never withdrawn, so the result can be cached.
             return True
         if not membership.is_quorum(self.promised):
             return False
@@ -97,20 +93,18 @@ class Leader(Generic[V]):
 
     @property
     def has_no_arrears(self) -> bool:
-        """Whether phase 1 is over and has left nothing to be proposed anew."""
+        """Whether phase 1 has succeeded and all prior votes have been proposed again."""
         return self.is_prepared and self.next_instance > self.last_vote
 
     @property
     def has_found_votes(self) -> bool:
-        """Whether the next instance must take what phase 1 found, or a no-op."""
+        """Whether the next instance must take a value found in phase 1, or a no-op."""
         return self.next_instance <= self.last_vote
 
     def take_found(self) -> Vote[V] | None:
-        """Give the vote that binds the next instance, and pass on to the one after; None for a hole.
+        """Consume the next instance and return its prior vote, or None for a gap (Lamport 2001, §3).
 
-        References
-        ----------
-        Lamport 2001, §3: re-proposal and no-ops for gaps.
+        The instance is opened with the vote's value, or a no-op, unless it is known to be decided.
         """
         found = self.votes.pop(self.next_instance, None)
         if found is None or not found.is_chosen:
@@ -119,16 +113,15 @@ class Leader(Generic[V]):
         return found
 
     def pass_by(self, learned: int) -> None:
-        """Never propose in an instance that is known to be decided, by whomever."""
+        """Skip the instances that are already decided, under any ballot."""
         if self.next_instance <= learned:
             self.next_instance = learned + 1
             self.votes = {instance: vote for instance, vote in self.votes.items() if instance > learned}
 
     def chosen(self, learned: int) -> int:
-        """Give the instance up to which whoever voted for this ballot may learn from its own votes.
+        """Return the instance up to which followers may learn from their votes under this ballot.
 
-        An instance of ours may turn out to be decided by another ballot before we hear of
-        that ballot: then a vote for ours is not what was decided.
+        It stays below every open instance, which another ballot may have decided with a different value.
         """
         return min(learned, min(self.open, default=learned + 1) - 1)
 
@@ -140,7 +133,7 @@ class Leader(Generic[V]):
         return instance
 
     def on_accepted(self, peer: ProcessId, instance: int, membership: Membership) -> bool:
-        """Count a vote; True the moment a quorum of the instance's membership has accepted."""
+        """Count a vote; return whether a quorum of the instance's membership has accepted."""
         record = self.open.get(instance)
         if record is None:
             return False
@@ -148,5 +141,5 @@ class Leader(Generic[V]):
         return membership.is_quorum(record.accepted)
 
     def accept_message(self, instance: int, chosen: int) -> Accept[V]:
-        """Give the phase 2a message of an open instance."""
+        """Return the phase 2a message for an open instance."""
         return Accept(self.ballot, instance, self.open[instance].value, chosen)

@@ -1,7 +1,9 @@
-"""The learner role: decided values, given out in order and without gaps.
+"""The Paxos learner: collects decided values and outputs them in order.
 
-Rules of the file: a value is recorded only when it is decided (INV-3); learned
-values are kept above the trim watermark, for members that must catch up.
+Invariants:
+
+- Only decided values are recorded, and they are output without gaps (INV-3).
+- Values above `trimmed` are retained for members that need to catch up.
 """
 
 from __future__ import annotations
@@ -17,9 +19,9 @@ V = TypeVar("V")
 
 @dataclass(slots=True)
 class Learner(Generic[V]):
-    """Decided values; `learned` is the watermark up to which they were given out.
+    """Decided values by instance; those up to `learned` have been output.
 
-    What they weigh is found out when it is asked for, which only a leader does.
+    Sizes are computed lazily, because only a leader needs them.
     """
 
     decided: dict[int, V | Change | None] = field(default_factory=dict)
@@ -30,12 +32,11 @@ class Learner(Generic[V]):
     _n_bytes: int = 0
 
     def decide(self, instance: int, value: V | Change | None) -> None:
-        """Record that an instance is decided."""
         if instance > self.learned:
             self.decided.setdefault(instance, value)
 
     def advance(self) -> list[tuple[int, V | Change | None]]:
-        """Give out what has become contiguous."""
+        """Return the decided instances that directly follow `learned`, and move it past them."""
         out: list[tuple[int, V | Change | None]] = []
         following = self.learned + 1
         while following in self.decided:
@@ -45,10 +46,7 @@ class Learner(Generic[V]):
         return out
 
     def values_from(self, first: int, limit: int, n_bytes: int) -> tuple[V | Change | None, ...]:
-        """Give learned values of consecutive instances from `first` on.
-
-        At most `limit` of them, and no further one once they weigh `n_bytes`.
-        """
+        """Return up to `limit` consecutive learned values, stopping once their size reaches `n_bytes`."""
         values: list[V | Change | None] = []
         weight = 0
         for instance in range(first, min(self.learned, first + limit - 1) + 1):
@@ -59,13 +57,13 @@ class Learner(Generic[V]):
         return tuple(values)
 
     def trim(self, instance: int) -> None:
-        """Forget learned values up to `instance`."""
+        """Discard the learned values up to and including `instance`."""
         instance = min(instance, self.learned)
         self._forget(range(self.trimmed + 1, instance + 1))
         self.trimmed = max(self.trimmed, instance)
 
     def lag_floor(self, instances: int, n_bytes: int) -> int:
-        """Give the instance up to which values must go for at most so many to be kept."""
+        """Return how far to trim so that at most `instances` values and `n_bytes` are retained."""
         for instance in range(max(self.trimmed, self._weighed) + 1, self.learned + 1):
             size = self._sizes[instance] = size_of(self.decided[instance])
             self._n_bytes += size
@@ -85,13 +83,13 @@ class Learner(Generic[V]):
             self._n_bytes -= sum([sizes.pop(instance) for instance in instances if instance in sizes])
 
     def jump(self, instance: int) -> None:
-        """Stand at `instance` because a snapshot of it was installed."""
+        """Skip to `instance`, after installing a snapshot of it."""
         self._forget([known for known in self.decided if known <= instance])
         self.learned = instance
         self.trimmed = max(self.trimmed, instance)
 
 
 def size_of(value: object) -> int:
-    """Give a value's weight in bytes, if it states one as ``n_bytes``."""
+    """Return a value's ``n_bytes`` attribute, or 0 if it has none."""
     size: int = getattr(value, "n_bytes", 0)
     return size

@@ -1,7 +1,7 @@
-"""The messages of Multi-Paxos, named as in Lamport 2001, "Paxos Made Simple".
+"""The messages of Multi-Paxos. The phases are those of Lamport 2001, "Paxos Made Simple".
 
-`V` is the type of values; a value may also be a `Change` of the membership, or
-None for a no-op.
+A value is a `V`, a membership `Change`, or None for a no-op. A field named ``learned`` is the last instance
+that the sender has learned.
 """
 
 from __future__ import annotations
@@ -18,14 +18,14 @@ S = TypeVar("S")
 
 
 class Canvass(msgspec.Struct, frozen=True, array_like=True, tag="canvass"):
-    """Pre-vote: would you promise this attempt, were it opened? Binds nobody."""
+    """Asks whether the receiver would promise this ballot number. The reply is not binding."""
 
     attempt: int
     learned: int
 
 
 class CanvassReply(msgspec.Struct, frozen=True, array_like=True, tag="canvass-reply"):
-    """Answer to a pre-vote."""
+    """The reply to a `PreVote`."""
 
     attempt: int
     is_granted: bool
@@ -34,14 +34,14 @@ class CanvassReply(msgspec.Struct, frozen=True, array_like=True, tag="canvass-re
 
 
 class Prepare(msgspec.Struct, frozen=True, array_like=True, tag="prepare"):
-    """Phase 1a for every instance from `first` on."""
+    """Phase 1a, for every instance from `first` on."""
 
     ballot: Ballot
     first: int
 
 
 class Vote(msgspec.Struct, Generic[V], frozen=True, array_like=True):
-    """What an acceptor accepted in one instance; `is_chosen` if it knows it decided."""
+    """The value that an acceptor accepted in one instance; `is_chosen` if it is known to be decided."""
 
     instance: int
     ballot: Ballot
@@ -50,7 +50,7 @@ class Vote(msgspec.Struct, Generic[V], frozen=True, array_like=True):
 
 
 class Promise(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="promise"):
-    """Phase 1b: the votes from `Prepare.first` on, complete above `trimmed`."""
+    """Phase 1b: the sender's votes from `Prepare.first` on, except those discarded up to `trimmed`."""
 
     ballot: Ballot
     votes: tuple[Vote[V], ...]
@@ -59,7 +59,7 @@ class Promise(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="pro
 
 
 class Accept(msgspec.Struct, Generic[V], frozen=True, array_like=True, tag="accept"):
-    """Phase 2a. `chosen` tells that every instance up to it is decided."""
+    """Phase 2a. It also announces that every instance up to `chosen` is decided."""
 
     ballot: Ballot
     instance: int
@@ -75,7 +75,7 @@ class Accepted(msgspec.Struct, frozen=True, array_like=True, tag="accepted"):
 
 
 class Nack(msgspec.Struct, frozen=True, array_like=True, tag="nack"):
-    """A higher ballot has been promised."""
+    """Rejects a message because a higher ballot has been promised."""
 
     promised: Ballot
 
@@ -88,10 +88,9 @@ class Attestation(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat"):
-    """The leader lives; decided up to `chosen`; values up to `trim` may be forgotten.
+    """The leader's periodic message: instances up to `chosen` are decided, and up to `trim` may be discarded.
 
-    `agreed` is what a majority of the members attest to; `round` is the last
-    one that the leader had begun.
+    `agreed` is the majority's digest. `round` numbers the leader's latest leadership confirmation round.
     """
 
     ballot: Ballot
@@ -103,7 +102,7 @@ class Heartbeat(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat"):
 
 
 class HeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="heartbeat-reply"):
-    """A member follows the leader; echoes time and round, so that the leader can count from sending."""
+    """Acknowledges a heartbeat, echoing `sent_s` and `round` so that the leader can identify it."""
 
     ballot: Ballot
     learned: int
@@ -113,7 +112,7 @@ class HeartbeatReply(msgspec.Struct, frozen=True, array_like=True, tag="heartbea
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
-    """Ask for decided values from `first` on."""
+    """Requests the decided values from `first` on. The reply is `Decided` or `Snapshot`."""
 
     first: int
     epoch: int = 0
@@ -136,20 +135,20 @@ class Snapshot(msgspec.Struct, Generic[S], frozen=True, array_like=True, tag="sn
 
 
 class Petition(msgspec.Struct, frozen=True, array_like=True, tag="petition"):
-    """A router that is no member wishes to be one, or to stand by until a place is free."""
+    """A non-member's request to join the group, or to be a standby until there is a vacancy."""
 
     epoch: int
 
 
 class Removed(msgspec.Struct, frozen=True, array_like=True, tag="removed"):
-    """The receiver is no member any more, or belongs to an epoch that has ended."""
+    """Reports that the receiver is no longer a member, or that its epoch has ended."""
 
     epoch: int
     number: int
 
 
 def epoch_of(message: Any) -> int | None:
-    """Give the cluster epoch that a message names, if it names one."""
+    """Return the cluster epoch of a message, or None if it carries none."""
     match message:
         case Canvass() | CanvassReply():
             return message.attempt >> EPOCH_SHIFT

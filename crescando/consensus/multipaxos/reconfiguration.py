@@ -1,11 +1,12 @@
-"""Which change of the membership a leader proposes by itself.
+"""Decide which membership changes a leader proposes on its own initiative.
 
-Rules of the file: a member whose session is gone and whose node has come back
-as a new incarnation is dead, and is replaced at once; a member that has not answered for the removal
-time is removed, unless too few would be left; a free place goes to whoever has
-petitioned longest. Whoever petitions while there is no free place stands by.
-The removal time is far longer than the election time: a leader is replaced
-for being slow, a member only for being gone.
+In order of priority:
+
+1. Remove a disconnected member whose node has restarted as a new incarnation.
+2. Fill a vacancy with the applicant that has waited longest. Other applicants remain standbys.
+3. Remove a member that has not replied for ``removal_s``, unless too few would remain.
+
+``removal_s`` is much longer than the election timeout: a slow leader is deposed, but remains a member.
 """
 
 from __future__ import annotations
@@ -19,20 +20,16 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True)
 class Reconfiguration:
-    """A leader's care for the membership.
-
-    Parameters
-    ----------
-    me : ProcessId
-    removal_s : float
-        Silence after which a member is removed.
-    minimum : int
-        Fewer members than this are never left by removing a silent one.
+    """Tracks join requests and member liveness for the leader.
 
     Attributes
     ----------
-    petitioners : dict of ProcessId to None
-        Routers that wish to be members and have a session, longest first.
+    removal_s : float
+        Time without a reply after which a member is removed.
+    minimum : int
+        Group size below which unresponsive members are not removed.
+    applicants : dict of ProcessId to None
+        Connected routers that have asked to join, oldest first.
     """
 
     me: ProcessId
@@ -42,31 +39,24 @@ class Reconfiguration:
     _heard_s: dict[ProcessId, float] = field(default_factory=dict)
 
     def lead(self) -> None:
-        """Begin to lead, or to look anew: silence counts from when a member is next looked at."""
+        """Restart all removal timeouts at the next call of `due_changes`."""
         self._heard_s.clear()
 
     def hear(self, peer: ProcessId, now_s: float) -> None:
-        """Note that a member has answered; the end of a session takes nothing of it back."""
+        """Record a member's reply. A later disconnection does not erase it."""
         self._heard_s[peer] = now_s
 
     def on_petition(self, peer: ProcessId) -> None:
-        """Remember whoever wishes to be a member."""
         self.petitioners.setdefault(peer)
 
     def forget(self, peer: ProcessId) -> None:
-        """Forget a petitioner whose session has ended."""
+        """Forget an applicant that has disconnected."""
         self.petitioners.pop(peer, None)
 
     def wishes(
         self, memberships: Memberships, connected: Collection[ProcessId], now_s: float
     ) -> Iterator[Change]:
-        """Give the changes that are wished for now, the most urgent first; one of them may be proposed.
-
-        Parameters
-        ----------
-        connected : collection of ProcessId
-            Routers with which there is a session.
-        """
+        """Yield the changes that are due, most urgent first. The leader proposes at most one."""
         newest = memberships.newest
         for peer in [known for known in self.petitioners if known in newest.members]:
             del self.petitioners[peer]
@@ -74,7 +64,7 @@ class Reconfiguration:
         waiting = [peer for peer in self.petitioners if peer.incarnation > former.get(peer.node, 0)]
         returned = {peer.node for peer in waiting}
         for member in newest.members:
-            # Of two that live at once under one name, the one that is a member stays.
+            # If two incarnations of a node are both alive, the current member stays.
             if member.node in returned and member != self.me and member not in connected:
                 yield Change(newest.number, remove=member)
         if waiting and len(newest.members) < memberships.size:

@@ -1,6 +1,6 @@
 """A Multi-Paxos member: leader election, proposals and timers.
 
-`Follower` implements the behaviour common to all members, and `Reconfiguration` handles joins and
+`Follower` implements the behaviour common to all members, and `MembershipPolicy` chooses joins and
 removals. In the steady state, a decision takes one round trip from the leader, with a window of
 instances open at once.
 
@@ -55,7 +55,7 @@ FREQUENT: dict[type, str] = {
     Heartbeat: "_on_heartbeat",
     HeartbeatReply: "_on_heartbeat_reply",
 }
-"""What a working group says all the time, and who takes it."""
+"""The handler methods of the steady-state messages."""
 
 
 class Replica(Follower[V]):
@@ -101,7 +101,7 @@ class Replica(Follower[V]):
         self._wake_at_s: float | None = None
         self.is_quiet = False
 
-    # What others ask.
+    # Queries.
 
     @property
     def leader(self) -> ProcessId | None:
@@ -171,7 +171,7 @@ class Replica(Follower[V]):
             self._catch_up_with_leader(peer, now_s)
 
     def _catch_up_with_leader(self, peer: ProcessId, now_s: float) -> None:
-        """Say to one peer what it would have heard, had it been here before."""
+        """Send a newly connected peer the messages of the current ballot or pre-vote."""
         leader = self._leader
         if leader is not None:
             if peer not in leader.promised:
@@ -196,14 +196,14 @@ class Replica(Follower[V]):
         self._election.doubt_at_once(peer, now_s)
 
     def observe(self, ballot: Ballot, now_s: float) -> None:
-        # Whoever is no member may say any number: it is not taken over, or the next attempt of this
-        # member would be above it, and perhaps in another epoch. Members tell theirs when they are asked.
+        # A non-member can report any ballot, so it is not adopted: the next attempt would have to exceed it,
+        # possibly in another epoch. Members report their own ballots during the pre-vote.
         is_of_ours = ballot.epoch == self.epoch
         if is_of_ours and self._leader is not None and ballot > self._leader.ballot:
             self._step_down(now_s)
 
     def _hear_of(self, ballot: Ballot, now_s: float) -> None:
-        """Learn from a member that a ballot exists."""
+        """Record a ballot reported by a member, and step down if it is higher."""
         if ballot.epoch == self.epoch:
             self._election.note(ballot)
             self.observe(ballot, now_s)
@@ -250,7 +250,7 @@ class Replica(Follower[V]):
             and peer in self._fellows
             and message.ballot.attempt >> EPOCH_SHIFT == self.epoch
         ):
-            # Of all that is asked below nothing can be the matter.
+            # Fast path: none of the checks below can apply.
             getattr(self, frequent)(peer, message, now_s)
             return
         if isinstance(message, Removed):
@@ -272,11 +272,10 @@ class Replica(Follower[V]):
             and not isinstance(message, Accept | Heartbeat | Prepare)
             and not (isinstance(message, Decided | Snapshot) and self._has_asked(peer))
         ):
-            # Perhaps a member that we have not learned of. What a leader says can be taken from
-            # anyone, since it is judged by its ballot, and so can what it answers when we ask it
-            # what we have missed; all else is worth nothing without the rest.
+            # The sender may be a member whose addition is not learned yet. Leader messages are validated by
+            # their ballot and fetch replies were requested, so those are accepted; the rest is ignored.
             if isinstance(message, Canvass) and message.learned > self.learned:
-                # Perhaps what we have missed is that it is a member, and nobody else is left to tell.
+                # It may be the only router left that can supply the missing instances.
                 self._fetch(peer)
             return
         if frequent is not None:
@@ -314,8 +313,8 @@ class Replica(Follower[V]):
         if self._has_settled:
             self._has_settled = False
             if self.is_leader:
-                # Not with the next beat only: should this member die before, the others would
-                # still ask for majorities of a membership that is over.
+                # Announce the change now. If this leader failed before its next heartbeat, the others would
+                # still need a majority of the old membership.
                 self._broadcast(self._heartbeat(now_s))
         out, self._out = self._out, BroadcastOutput()
         if self.is_leader:
@@ -327,13 +326,13 @@ class Replica(Follower[V]):
         self._wake_at_s = out.wake_at_s = wake_at_s
         return out
 
-    # Time.
+    # Timers.
 
     def _keep_time(self, now_s: float) -> None:
         overdue_s = now_s - self._wake_at_s if self._wake_at_s is not None else 0.0
         if overdue_s > self.timing.election_s / 2:
-            # We were paused, not the others: what they said is still in our queue,
-            # and a leader among us gets the time to hear that it is one no more.
+            # This process was paused, and its peers' messages are still queued. Restart the timeouts, which
+            # also gives a deposed leader time to find out.
             self._tenure.is_resumed = True
             self.reconfiguration.lead()
             self._election.forgive(now_s)
@@ -353,9 +352,9 @@ class Replica(Follower[V]):
             self._canvass(now_s)
 
     def _on_petition(self, peer: ProcessId) -> None:
-        """Remember a petitioner; one that may not know the leader learns here who the members are.
+        """Record an applicant, and make sure that it can find the leader.
 
-        It is told with a snapshot, once a session and membership.
+        A follower sends it a snapshot, which lists the members, once per connection and membership.
         """
         self.reconfiguration.on_petition(peer)
         newest = self.memberships.newest.number
@@ -364,7 +363,7 @@ class Replica(Follower[V]):
             self._out.snapshot_for.append(peer)
 
     def _petition(self, now_s: float) -> None:
-        """Say that we wish to be a member; again and again, since whoever leads may change."""
+        """Ask to join. The request is repeated, because the leader may change."""
         self._petition_at_s = now_s + self.timing.election_s / 2
         self._broadcast(Petition(self.epoch))
 
@@ -378,7 +377,6 @@ class Replica(Follower[V]):
         self._election.lose(now_s)
 
     def _follow(self, ballot: Ballot, now_s: float) -> None:
-        """A message of a ballot at least as high as promised: its opener leads us."""
         self._election.note(ballot)
         if self._leader is not None and ballot.node != self.me:
             self._step_down(now_s)
@@ -425,8 +423,9 @@ class Replica(Follower[V]):
 
     def _on_prepare(self, peer: ProcessId, message: Prepare, now_s: float) -> None:
         if not self._is_informed:
-            # One that holds nothing yet must not count. It is asked again when it says what it
-            # has learned, or by the next ballot: perhaps none can be opened without it.
+            # A joiner without state must not count towards a quorum. It catches up first, since an election
+            # may need it, and receives another Prepare after its next heartbeat reply or with the next
+            # ballot.
             self._fetch(peer)
             return
         is_new = message.ballot > self.acceptor.promised
@@ -444,7 +443,7 @@ class Replica(Follower[V]):
         if leader is None or message.ballot != leader.ballot:
             return
         if message.trimmed >= leader.next_instance:
-            # This member has forgotten votes that we would need: learn from it first.
+            # The peer has discarded votes that this ballot needs, so fetch those instances first.
             if not leader.is_prepared:
                 self._step_down(now_s)
             self._fetch(peer)
@@ -465,7 +464,7 @@ class Replica(Follower[V]):
         return self._leader.chosen(self.learned) + 1
 
     def _go_on(self, now_s: float) -> None:
-        """Let the leader propose anew what phase 1 found, and fill up behind a change."""
+        """Propose the values found in phase 1, then no-ops until a membership change takes effect."""
         while (leader := self._leader) is not None:
             instance = leader.next_instance
             if not self._is_within_alpha(instance):
@@ -482,7 +481,7 @@ class Replica(Follower[V]):
                 else:
                     self._request(leader, instance)
             elif instance <= self.memberships.newest.start and len(self.memberships.governing) > 1:
-                # So that a change comes into force although nobody has anything to say.
+                # Without no-ops, a change would never take effect in an idle group.
                 self._propose(leader, None)
             else:
                 return
@@ -501,7 +500,7 @@ class Replica(Follower[V]):
             self._count_accepted(leader, self.me, instance)
 
     def _on_accepted(self, peer: ProcessId, message: Accepted, now_s: float) -> None:
-        # Votes above a majority come when the instance is decided: no turn for each of them.
+        # Votes that decide nothing produce no output, so the router can skip `flush`.
         leader = self._leader
         self.is_quiet = (
             leader is None
@@ -510,14 +509,14 @@ class Replica(Follower[V]):
         )
 
     def _count_accepted(self, leader: Leader[V], peer: ProcessId, instance: int) -> bool:
-        """Count a vote; True if it decides the instance."""
+        """Count a vote; return whether it decides the instance."""
         if not leader.on_accepted(peer, instance, self.memberships.of(instance)):
             return False
         self.learner.decide(instance, leader.open.pop(instance).value)
         self._advance()
         return True
 
-    # The leader's life, and forgetting.
+    # Heartbeats and trimming.
 
     def _beat(self, leader: Leader[V], now_s: float) -> None:
         self.begin_round(now_s)
@@ -528,7 +527,7 @@ class Replica(Follower[V]):
         self._owes_change = True
 
     def _reconfigure(self, leader: Leader[V], now_s: float) -> None:
-        """Propose the change that is due; if there is no room for it now, in the next turn that has room."""
+        """Propose a membership change that is due. If the window is full, retry in a later turn."""
         if self._has_change_in_flight(leader) or not self.is_backed(now_s):
             self._owes_change = False
         elif self.can_propose():
@@ -545,7 +544,9 @@ class Replica(Follower[V]):
         return Heartbeat(leader.ballot, chosen, self._trim_watermark(), now_s, agreed, self._tenure.round)
 
     def _trim_watermark(self) -> int:
-        """Give the instance up to which every member has learned, or what the lag bounds allow."""
+        """Return the last instance that all members have learned, or a later one if the lag limits require
+        it.
+        """
         members = (member for known in self.memberships.governing for member in known.members)
         floor = self.learner.lag_floor(self.timing.lag, self.timing.lag_bytes)
         return max(self._tenure.learned_by_all(members, self.learned), floor)
@@ -558,19 +559,18 @@ class Replica(Follower[V]):
         self.reconfiguration.hear(peer, now_s)
         self.attestations.report(peer, message.attested)
         if message.learned and peer not in leader.promised:
-            # A new member, which could not promise before it held anything.
+            # A new member, which could not promise until it had a snapshot.
             self._send(peer, Prepare(leader.ballot, leader.next_instance))
 
     # Joining and leaving.
 
     def _find_peers(self) -> None:
-        """Learn with whom this member has to do, and speak to whoever is new among them."""
         members = self.memberships.newest.members
         self.is_member = self._is_informed and self.me in members
         self._fellows = frozenset(members if self._is_informed else ())
         if self.is_member:
             self._petition_at_s = None
-        # Those of a new membership have not been asked yet whether they follow.
+        # New members have not replied to a heartbeat yet, so restart the leader's grace period.
         self._tenure.is_resumed = True
         known = self._peers
         self._peers = tuple(peer for peer in self.memberships.everyone() if peer != self.me)
@@ -582,7 +582,7 @@ class Replica(Follower[V]):
                     self._send(peer, Prepare(self._leader.ballot, self._leader.next_instance))
 
     def _release_leavers(self) -> None:
-        """Let former members go once a quorum has learned all that they had a part in."""
+        """Dismiss each removed member once a quorum has learned every instance that it governed."""
         newest = self.memberships.newest
         for leaver, start in list(self.memberships.leavers.items()):
             informed = self._tenure.informed_of(start - 1) | {self.me}

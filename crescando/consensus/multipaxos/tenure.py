@@ -1,4 +1,8 @@
-"""What a leader is told by the members while it leads."""
+"""A leader's record of heartbeat replies.
+
+`Replica` uses it to check that a majority still follows, to confirm leadership for reads, and to decide how
+far to trim the log.
+"""
 
 from __future__ import annotations
 
@@ -13,29 +17,24 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True)
 class Tenure:
-    """One member's time as the leader.
-
-    Parameters
-    ----------
-    me : ProcessId
-    timing : PaxosTiming
+    """The heartbeat state of one term as leader.
 
     Attributes
     ----------
     since_s : float
-        When it began, or was resumed: after a pause of this process, or under
-        another membership.
-    is_resumed : bool
-        Whether `since_s` is to be now.
-    beat_at_s : float
+        Start of the grace period, during which the leader does not step down for lack of replies.
+    needs_restart : bool
+        Whether to restart the grace period, after a pause of this process or a membership change.
+    heartbeat_at_s : float
         When the next heartbeat is due.
     answered_s : dict of ProcessId to float
-        When the last heartbeat was *sent* that each member has answered.
+        The *send* time of the last heartbeat that each member acknowledged.
     learned_by : dict of ProcessId to int
+        The last instance that each member has learned.
     round : int
-        How often all members were asked; it goes on from one tenure to the next.
+        The number of the latest heartbeat round. It keeps increasing across terms.
     answered_round : dict of ProcessId to int
-        The highest round that each member has answered in this tenure.
+        The highest round that each member has acknowledged in this term.
     """
 
     me: ProcessId
@@ -49,7 +48,7 @@ class Tenure:
     answered_round: dict[ProcessId, int] = field(default_factory=dict)
 
     def begin(self, now_s: float) -> None:
-        """Begin to lead, with a heartbeat."""
+        """Start a new term."""
         self.since_s = now_s
         self.beat_at_s = now_s + self.timing.heartbeat_s
         self.answered_s.clear()
@@ -57,24 +56,22 @@ class Tenure:
         self.answered_round.clear()
 
     def resume(self, now_s: float) -> None:
-        """Count from now, if there was a reason to."""
         if self.is_resumed:
             self.since_s, self.is_resumed = now_s, False
 
     def on_reply(self, peer: ProcessId, message: HeartbeatReply) -> None:
-        """Take a member's answer to a heartbeat."""
         self.answered_s[peer] = max(message.sent_s, self.answered_s.get(peer, message.sent_s))
         self.learned_by[peer] = message.learned
         self.answered_round[peer] = max(message.round, self.answered_round.get(peer, 0))
 
     def keep(self, peers: Collection[ProcessId]) -> None:
-        """Forget what others than these have answered."""
+        """Discard the replies of all other processes."""
         for told in (self.answered_s, self.learned_by, self.answered_round):
             for peer in told.keys() - set(peers):
                 del told[peer]
 
     def is_backed_by(self, membership: Membership, since_s: float) -> bool:
-        """Say whether a majority, with this member, answered a heartbeat sent at or after a time."""
+        """Return whether a majority, counting this member, acknowledged a heartbeat sent since `since_s`."""
         n = 0
         for member in membership.members:
             sent_s = self.answered_s.get(member)
@@ -82,7 +79,7 @@ class Tenure:
         return n >= membership.majority
 
     def round_answered_by(self, membership: Membership) -> int:
-        """Give the highest round that a majority, with this member, has answered."""
+        """Return the highest round that a majority, counting this member, has acknowledged."""
         rounds = [
             self.round if member == self.me else self.answered_round.get(member, 0)
             for member in membership.members
@@ -90,14 +87,13 @@ class Tenure:
         return sorted(rounds, reverse=True)[membership.majority - 1]
 
     def informed_of(self, instance: int) -> set[ProcessId]:
-        """Give the others that have learned everything up to an instance."""
+        """Return the peers that have learned every instance up to `instance`."""
         return {peer for peer, learned in self.learned_by.items() if learned >= instance}
 
     def learned_by_all(self, members: Iterable[ProcessId], learned: int) -> int:
-        """Give the instance up to which each of some members, and this one, has learned.
+        """Return the last instance that this member and all of `members` have learned.
 
-        Who has not answered yet counts as knowing nothing: a joiner, before it has a
-        snapshot, holds back the trimming of the tail.
+        A member that has not replied counts as 0, so a joiner delays trimming until it has a snapshot.
         """
         others = (self.learned_by.get(member, 0) for member in members if member != self.me)
         return min(min(others, default=learned), learned)

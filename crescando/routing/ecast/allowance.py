@@ -1,11 +1,11 @@
-"""How many snapshot reads of whom a router has, and whether it may take more.
+"""Limit the snapshot reads queued in a router, per client and in total.
 
-Rules of the file: a read counts from when it is taken until it is sent or
-refused, and once for each destination as soon as it is routed. A client may have
-no more than is still free, so that some always is, and whose reads wait behind
-its own stuck writes leaves room for the others (Choudhury and Hahne 1998,
-"dynamic queue length thresholds"). A message that is larger than a client's
-share by itself is taken if its sender has nothing else here.
+Invariants:
+
+- A read counts from its admission until it is sent or refused; after routing, once per destination.
+- A client may hold no more than remains free, so one whose reads are stuck behind its own writes leaves room
+  for others (Choudhury and Hahne 1998, "dynamic queue length thresholds").
+- A request above the per-client limit is admitted if that client has nothing else queued.
 """
 
 from __future__ import annotations
@@ -18,24 +18,14 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True)
 class _Share:
-    """What a client has waiting."""
+    """The reads queued for one client."""
 
     n_reads: int = 0
     n_bytes: int = 0
 
 
 class Allowance:
-    """What all clients' snapshot reads in one router amount to.
-
-    Parameters
-    ----------
-    limits : RouterLimits
-
-    Attributes
-    ----------
-    n_reads, n_bytes : int
-        Of all clients.
-    """
+    """Counts the queued snapshot reads. `n_reads` and `n_bytes` are the totals of all clients."""
 
     def __init__(self, limits: RouterLimits) -> None:
         self.limits = limits
@@ -47,7 +37,7 @@ class Allowance:
         return len(self._shares)
 
     def admits(self, client: ProcessId, n_reads: int, n_bytes: int) -> bool:
-        """Whether a client may have so much more waiting."""
+        """Return whether a client may queue this many more reads and bytes."""
         limits, share = self.limits, self._shares.get(client)
         free_reads, free_bytes = limits.reads - self.n_reads, limits.read_bytes - self.n_bytes
         if share is None:
@@ -58,11 +48,10 @@ class Allowance:
 
     @property
     def is_used_up(self) -> bool:
-        """Whether nothing more may wait."""
+        """Whether the totals are above their limits."""
         return self.n_reads > self.limits.reads or self.n_bytes > self.limits.read_bytes
 
     def add(self, client: ProcessId, n_reads: int, n_bytes: int) -> None:
-        """Count reads that wait from now on."""
         share = self._shares.setdefault(client, _Share())
         share.n_reads += n_reads
         share.n_bytes += n_bytes
@@ -70,7 +59,6 @@ class Allowance:
         self.n_bytes += n_bytes
 
     def remove(self, client: ProcessId, n_reads: int, n_bytes: int) -> None:
-        """Count reads no more."""
         share = self._shares[client]
         share.n_reads -= n_reads
         share.n_bytes -= n_bytes

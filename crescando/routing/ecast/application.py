@@ -1,11 +1,15 @@
-"""The application role of E-Cast (RB13 Alg. 1), over batches.
+"""The E-Cast endpoint of a client, storage process or supervisor (RB13 Alg. 1).
 
-Rules of the file: messages are numbered once and a number is never taken back;
-they are sent in order to one router believed to lead, as its credit allows, and
-sent again from its stated watermark when a session or a leadership begins. Incoming
-messages are delivered or discarded at once, strictly in position order; a
-message of a ballot below the highest seen is not delivered but answered with
-that ballot, so that a deposed leader that wakes up does no harm.
+It submits the process's messages to the lead router, and receives and confirms the log messages addressed to
+the process.
+
+Invariants:
+
+- Each message is numbered once, and a number is never withdrawn.
+- Messages are sent in order to the presumed leader, within its credit. After a reconnection or a change of
+  leader, sending resumes at the number that the leader reports.
+- Incoming messages are delivered in log order, and duplicates are discarded.
+- A message with an outdated ballot is answered with `Fenced`, not delivered, so a deposed leader is harmless.
 """
 
 from __future__ import annotations
@@ -38,23 +42,19 @@ from crescando.routing.ecast.outgoing import Outgoing
 from crescando.types import NO_POSITION, ProcessId
 
 ROUTER = "router"
-"""The role of those that a multicast's end point listens to."""
 
 RECONNECT_S = 0.05
-"""Pause before a lost or refused session is asked for again; doubled with each refusal."""
+"""Delay before reconnecting to a router; doubled after each failed attempt."""
 
 RECONNECT_S_MAX = 1.0
 
 
 class Application:
-    """The multicast end point of a client, storage or super process; a `Multicast`.
+    """Implements `Multicast`, which documents the methods.
 
-    Parameters
-    ----------
-    me : ProcessId
-    routers : sequence of ProcessId
-        The routers that are known; a session with each is kept. Whoever the
-        routers are later, they tell.
+    It keeps a connection to every router, starting with `routers`; the routers announce later changes.
+    `delivered` and `confirmed` are log positions, while `acknowledged` is the sequence number up to which all
+    outcomes have arrived.
     """
 
     def __init__(self, me: ProcessId, routers: Sequence[ProcessId]) -> None:
@@ -79,20 +79,15 @@ class Application:
         self._events: list[MulticastEvent] = []
         self._out = Output()
 
-    # What the role asks.
+    # The interface to the process's role.
 
     @property
     def n_unstable(self) -> int:
-        """How many submissions have not become stable."""
         return len(self._outgoing)
 
     def submit(self, submission: Submission) -> None:
-        """Take consecutive messages into the send window (Alg. 1, line 6).
-
-        Raises
-        ------
-        ValueError
-            If their sender or numbers are not the next ones of this process.
+        """Queue messages for sending (Alg. 1, line 6); raises `ValueError` unless they are the next in
+        sequence.
         """
         if submission.sender != self.me or submission.first != self.next_number:
             raise ValueError("messages must be submitted once, in order, by their sender")
@@ -100,37 +95,34 @@ class Application:
         self._outgoing.add(submission)
 
     def hold_confirms(self, hold: bool) -> None:
-        """Withhold confirmations: the routers then send only what credit allows."""
+        """Withhold or resume confirmations. Without them, deliveries stop when the credit is used up."""
         self._holds_confirms = hold
 
     def limit_confirms(self, position: int) -> None:
-        """Confirm nothing above a position until the limit is raised."""
         self._confirm_limit = position
 
     def lift_credit(self, lift: bool) -> None:
-        """Ask for deliveries beyond the credit; see `Multicast`."""
+        """Request deliveries beyond the credit."""
         self._is_starved = lift
 
     def take_events(self) -> list[MulticastEvent]:
-        """Give what happened since the last call, in order."""
         events, self._events = self._events, []
         return events
 
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
-        """Ask for a session with every router."""
         self._out.connect.extend(self.routers)
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Say hello; a leader answers with where it stands."""
+        """Send `RouterHello`, to which the router replies with `RouterWelcome`."""
         if peer.role == ROUTER:
             self._reconnect.pop(peer, None)
             self._pause_s.pop(peer, None)
             self._out.send.append((peer, Hello(self._membership[0])))
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Forget the session; whoever leads next will state where to go on."""
+        """Schedule a reconnection. The next leader's welcome says where to resume."""
         if peer.role != ROUTER:
             return
         if self.lead == peer:
@@ -141,14 +133,13 @@ class Application:
             self._reconnect[peer] = now_s + RECONNECT_S
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Ask again later, and ever later."""
+        """Retry with exponential backoff."""
         if peer in self.routers:
             pause_s = self._pause_s.get(peer, RECONNECT_S)
             self._pause_s[peer] = min(2 * pause_s, RECONNECT_S_MAX)
             self._reconnect[peer] = now_s + pause_s
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take a message of a router; others are ignored."""
         if peer.role != ROUTER:
             return
         match message:
@@ -176,7 +167,7 @@ class Application:
             self._outgoing.restart(message.learned, message.credit)
             if not self._holds_confirms:
                 self.confirmed = min(self.delivered, self._confirm_limit)
-            # What is withheld is owed to the new leader.
+            # Withheld confirmations will go to the new leader.
             self._confirm_to = peer if self.confirmed < self.delivered else None
             self._reported_starved = False
             self._out.send.append((peer, Resume(message.ballot, self.delivered, self.confirmed)))
@@ -184,7 +175,7 @@ class Application:
             self.lead = None
 
     def _on_routers(self, message: Routers) -> None:
-        """Take the list of a later membership; a router that left is heard until its session ends."""
+        """Adopt a newer router list. Connections to removed routers stay open but are not re-established."""
         membership = (message.epoch, message.number)
         if membership <= self._membership:
             return
@@ -202,11 +193,11 @@ class Application:
                 return
             self.ballot = message.ballot
         if message.previous > self.delivered:
-            # Something was sent to us that never came: this session is broken.
+            # A delivery is missing, so the connection is broken.
             self._out.reset.append(peer)
             return
         for part in message.parts:
-            # Positions ascend.
+            # Positions ascend, so any duplicates form a prefix.
             if part.position.item(0) > self.delivered:
                 self._events.append(part)
                 continue
@@ -218,10 +209,10 @@ class Application:
         self._confirm_to = peer
 
     def _on_deliver_read(self, peer: ProcessId, message: DeliverRead) -> None:
-        """Let reads run exactly behind what is delivered, or refuse them.
+        """Queue snapshot reads directly after the messages delivered so far, or refuse them.
 
-        One below the ballot seen may come from a leader that was deposed long
-        ago; one below the position delivered would show what came after it.
+        A read with an outdated ballot may come from a deposed leader. A read below the delivered position
+        would see later writes.
         """
         refusal = ""
         if message.ballot < self.ballot:
@@ -271,13 +262,13 @@ class Application:
         if self.is_expelled:
             return
         self.is_expelled = True
-        # Nothing of its own is void: it is a member until it is voted out.
+        # None of its messages is void, because it remains a member until it is voted out.
         self._events.append(ExpelledEvent(message.position, self.next_number - 1, is_outdated=True))
 
-    # A turn's end.
+    # Output.
 
     def flush(self, now_s: float) -> Output:
-        """Send what is due: own messages, one confirmation a router, wanted sessions."""
+        """Return the submissions, confirmations and connection attempts that are due."""
         if self._reconnect:
             self._ask_again(now_s)
         if self._outgoing.waiting and self.lead is not None and not self.is_expelled:
@@ -302,7 +293,6 @@ class Application:
         return out
 
     def _ask_again(self, now_s: float) -> None:
-        """Ask for the sessions that were lost or refused a while ago."""
         for peer in [known for known, due_s in self._reconnect.items() if now_s >= due_s]:
             del self._reconnect[peer]
             self._out.connect.append(peer)

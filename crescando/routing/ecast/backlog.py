@@ -1,12 +1,11 @@
-"""Learned instances that a follower keeps unrouted, and what it must know to drop them so.
+"""The instances that a follower has learned but not routed.
 
-Rules of the file: where a message goes is of interest only to a leader, so a
-follower routes nothing (routing is a function of a run and its Config, and can
-be made up for at any time). It drops what its leader says is stable. What
-routing *refuses* must outlive that, since the sender may not have been told: the
-leader names the instances of which something was refused, as far back as it
-knows, and a follower routes these before it drops them. So every router knows of
-every instance since its snapshot whether anything was refused.
+Only the leader needs destinations, and they can be computed at any time from the messages and their Config. A
+follower therefore keeps instances unrouted, and drops them when the leader reports them stable.
+
+Refusals must outlive their instances, because the sender may not have received them yet. The leader lists the
+instances that contain refusals, and a follower routes those before dropping them. Every router thus knows all
+refusals since its snapshot.
 """
 
 from __future__ import annotations
@@ -22,40 +21,33 @@ from crescando.routing.ecast.mseq import Learned, Run
 C = TypeVar("C", bound=Config)
 
 REFUSING_MAX = 256
-"""Instances that a leader names; followers route what lies further back."""
+"""Maximum number of instances that a leader lists. Followers route all that are older than the list."""
 
 
 class Refusing:
-    """The newest instances of which routing has refused something.
-
-    Attributes
-    ----------
-    since : int
-        The lowest instance from which on the list is complete.
-    """
+    """The most recent instances that contain a refused message. The list is complete from `since` on."""
 
     def __init__(self) -> None:
         self.since = 1
         self._instances: list[int] = []
 
     def begin(self, since: int) -> None:
-        """Be complete from `since` on only: what is below came as a snapshot."""
+        """Mark the list as complete only from `since` on, after installing a snapshot."""
         self.since = max(self.since, since)
 
     def note(self, instance: int) -> None:
-        """Put an instance on the list, in any order: a follower drops some before others."""
+        """Add an instance. Followers may add them out of order."""
         if instance >= self.since and instance not in self._instances:
             insort(self._instances, instance)
         if len(self._instances) > REFUSING_MAX:
             self.since = self._instances.pop(0) + 1
 
     def instances(self) -> tuple[int, ...]:
-        """Give the list."""
         return tuple(self._instances)
 
 
 class Backlog(Generic[C]):
-    """What a follower has learned and not routed, by instance."""
+    """A follower's unrouted instances, oldest first."""
 
     def __init__(self) -> None:
         self._learned: dict[int, Learned[C]] = {}
@@ -64,17 +56,10 @@ class Backlog(Generic[C]):
         return len(self._learned)
 
     def keep(self, instance: int, learned: Learned[C]) -> None:
-        """Take in what was learned last."""
         self._learned[instance] = learned
 
     def take(self, n_instances: int, n_messages: int) -> list[tuple[int, Learned[C]]]:
-        """Give the oldest, ascending, to be routed now.
-
-        Parameters
-        ----------
-        n_instances, n_messages : int
-            The one that reaches either is the last.
-        """
+        """Remove and return the oldest instances, stopping with the one that reaches either limit."""
         taken: list[tuple[int, Learned[C]]] = []
         for instance, learned in self._learned.items():
             taken.append((instance, learned))
@@ -89,7 +74,7 @@ class Backlog(Generic[C]):
         return taken
 
     def drop(self, upto: int, notice: StableUpTo) -> Iterator[tuple[int, list[Run[C]]]]:
-        """Drop what is stable up to `upto`; gives the instances that must be routed before they go."""
+        """Drop the stable instances up to `upto`, and yield those that may contain refusals."""
         known = list(self._learned)
         n = bisect_right(known, upto)
         unstable, refusing = frozenset(notice.unstable), frozenset(notice.refusing)

@@ -1,11 +1,10 @@
-"""With which other routers a router wants a session, and when it asks for one.
+"""Decide when a router connects to other routers.
 
-Rules of the file: of two members the later one asks, since whoever joined later
-knows all who joined before; one of those that lags behind may not know it, nor
-anybody else who is left. Who knows no leader asks everybody. One that refuses
-is asked again as long as it is one of the group. A leader calls on those that
-were members, one after the other: one that was cut off while all whom it knew
-were replaced would never hear that it has been too.
+- Of two members, the one that joined later connects, because a lagging earlier member may not know it.
+- A router without a known leader connects to all its peers.
+- A failed attempt is repeated as long as the peer belongs to the group.
+- The leader connects to former members in turn. Otherwise one that was partitioned while all routers known to
+  it were replaced would never learn of its removal.
 """
 
 from __future__ import annotations
@@ -17,26 +16,14 @@ from crescando.consensus.base import AtomicBroadcast
 from crescando.types import ProcessId
 
 CALL_S = 2.0
-"""Spacing of calls to former members."""
+"""Interval between connection attempts to former members."""
 
 RECONNECT_S = 0.2
-"""Pause before another router that refused a session is asked again."""
+"""Delay before retrying a failed connection attempt."""
 
 
 class Fellows:
-    """The other routers, as far as sessions with them go.
-
-    Parameters
-    ----------
-    me : ProcessId
-    broadcast : AtomicBroadcast
-        Knows who they are.
-
-    Attributes
-    ----------
-    due_s : dict of ProcessId to float
-        Whom to ask again, and when.
-    """
+    """Schedules connection attempts to other routers. `due_s` holds each one's next retry time."""
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[Any]) -> None:
         self.me = me
@@ -47,7 +34,7 @@ class Fellows:
         self._called: set[ProcessId] = set()
 
     def wanted(self) -> Iterator[ProcessId]:
-        """Give everybody whom it is for us to ask."""
+        """Return the peers to which this router must initiate the connection."""
         return (peer for peer in self.broadcast.peers if self._asks(peer))
 
     def _asks(self, peer: ProcessId) -> bool:
@@ -57,12 +44,11 @@ class Fellows:
         return members.index(peer) < members.index(self.me)
 
     def on_connected(self, peer: ProcessId) -> None:
-        """Learn that there is a session."""
         self.due_s.pop(peer, None)
         self._met.add(peer)
 
     def on_disconnected(self, peer: ProcessId) -> bool:
-        """Learn that it has ended; True if it is for us to ask for another, at once."""
+        """Record a closed connection; return whether this router should reconnect immediately."""
         self._met.discard(peer)
         if peer not in self.broadcast.peers or not self._asks(peer):
             return False
@@ -70,24 +56,23 @@ class Fellows:
         return True
 
     def ask_later(self, peer: ProcessId, now_s: float) -> None:
-        """Ask one again that has refused a session."""
         self.due_s[peer] = now_s + RECONNECT_S
 
     def look_around(self, now_s: float) -> None:
-        """Ask everybody known: those who should ask us may not know us any more."""
+        """Schedule attempts to all unconnected peers, which may not know this router."""
         for peer in self.broadcast.peers:
             if peer not in self._met:
                 self.due_s.setdefault(peer, now_s + RECONNECT_S)
 
     def due(self, now_s: float) -> list[ProcessId]:
-        """Give those to be asked now."""
+        """Return the peers to connect to now, and clear their timers."""
         due = [peer for peer, due_s in self.due_s.items() if now_s >= due_s]
         for peer in due:
             del self.due_s[peer]
         return [peer for peer in due if peer in self.broadcast.peers]
 
     def to_be_told(self, now_s: float) -> list[ProcessId]:
-        """Give a former member to be called, which learns from the session that it is none any more."""
+        """Return at most one former member to connect to. Consensus then notifies it of its removal."""
         former = [peer for peer in self.broadcast.former if peer not in self._met]
         if not former or now_s < self._call_at_s:
             return []
@@ -100,5 +85,5 @@ class Fellows:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When the next one is to be asked."""
+        """When the next retry is due."""
         return min(self.due_s.values(), default=None)

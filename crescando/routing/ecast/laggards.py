@@ -1,9 +1,8 @@
-"""Who owes confirmations for too long (RB13 §5.5; design of the failure votes in §6).
+"""Detect destinations that have stopped confirming deliveries (RB13 §5.5, §6).
 
-Rules of the file: a leader watches the oldest unconfirmed instance of each
-destination; one that stays the same for `max_lag_s` is a lag, however alive the
-process may be. It is only reported: the supers vote, the order decides. A
-pause of this very router is nobody else's lag.
+A destination lags if its oldest unconfirmed instance stays the same for ``max_lag_s``, even if the process is
+otherwise alive. Pauses of the router itself are not counted. The leader only reports lag; the supervisors
+decide by voting through the log.
 """
 
 from __future__ import annotations
@@ -17,30 +16,25 @@ from crescando.routing.ecast.stability import Window
 from crescando.types import ProcessId
 
 CALL_S = 2.0
-"""Spacing of calls to processes that do not come although something waits for them."""
+"""Interval between connection attempts to disconnected destinations with pending deliveries."""
 
 CALLS_MAX = 64
-"""Processes called at a time."""
+"""Maximum number of such attempts at a time."""
 
 PAUSE_S = 1.0
-"""A look later than this after the one before tells of a pause of the looker."""
+"""A longer interval between checks means that this router was paused."""
 
 
 @dataclass(slots=True)
 class _Watch:
-    """The oldest instance that a destination owes, and since when it is the oldest."""
+    """A destination's oldest unconfirmed instance, and when it became the oldest."""
 
     instance: int
     since_s: float
 
 
 class Laggards:
-    """The destinations of one leadership that do not get on.
-
-    Parameters
-    ----------
-    max_lag_s : float
-    """
+    """Tracks the progress of all destinations during one term as leader."""
 
     def __init__(self, max_lag_s: float) -> None:
         self.max_lag_s = max_lag_s
@@ -50,11 +44,11 @@ class Laggards:
         self._call_at_s: float | None = None
 
     def accuse(self, process: ProcessId) -> None:
-        """Report a process that has lost what it confirmed, from now on."""
+        """Report a process as lagging from now on, because it has lost state that it confirmed."""
         self._outdated.add(process)
 
     def look(self, window: Window[Any], now_s: float) -> None:
-        """Compare what everybody owes with the last look; called every so often."""
+        """Update each destination's oldest unconfirmed instance. Called periodically."""
         pause_s = 0.0 if self._looked_s is None else now_s - self._looked_s
         self._looked_s = now_s
         before, self._watched = self._watched, {}
@@ -66,7 +60,7 @@ class Laggards:
             if watch is None or watch.instance != oldest:
                 watch = _Watch(oldest, now_s)
             elif pause_s > PAUSE_S:
-                # What was confirmed meanwhile has not been read yet.
+                # Confirmations sent during the pause have not been read yet.
                 watch.since_s += pause_s
             self._watched[process] = watch
         self._outdated &= window.outboxes.keys()
@@ -74,9 +68,9 @@ class Laggards:
     def to_be_called(
         self, window: Window[Any], sessions: Container[ProcessId], now_s: float
     ) -> list[ProcessId]:
-        """Give some who are to be asked for a session: something waits for them, and they do not come.
+        """Return disconnected destinations with pending deliveries, to which the leader should connect.
 
-        One that was cut off while every router it knew was replaced would look for those for ever.
+        One that was partitioned while all routers known to it were replaced cannot find the new ones itself.
         """
         if self._call_at_s is not None and now_s < self._call_at_s:
             return []
@@ -87,6 +81,6 @@ class Laggards:
         return list(islice(absent, CALLS_MAX))
 
     def overdue(self, now_s: float) -> tuple[ProcessId, ...]:
-        """Give the processes to be reported, in order of their names."""
+        """Return the processes to report to the supervisors, sorted."""
         late = {p for p, watch in self._watched.items() if now_s - watch.since_s > self.max_lag_s}
         return tuple(sorted(late | self._outdated))

@@ -1,12 +1,12 @@
-"""Leases of storage processes: who may go on showing rows outside the order (RB13 §6.7).
+"""Grant read leases, under which storage processes serve reads that bypass the log (RB13 §6.7).
 
-Rules of the file: a request is answered when a majority has answered, under the
-leader's ballot, a question that was put after the request had come; `reads` says
-why no other leader had had anything decided by then. So whoever holds the answer
-was a member when it asked, and nobody had been told of anything above the
-position that it names. No clock of a router has a part in that; the asker counts
-time from its own sending (`crescando.roles.storage.leased_reads`). Requests that come together
-share a question.
+A request is granted once a majority has confirmed the leader in a heartbeat *round* that started after the
+request arrived, so no later leader can have decided anything (see `reads`). The lease therefore proves that
+its holder was a member when it asked, and that nothing above the lease's position had been observed.
+Concurrent requests share a round.
+
+No router clock is involved: the holder counts from its own send time
+(`crescando.roles.storage.leased_reads`).
 """
 
 from __future__ import annotations
@@ -24,61 +24,37 @@ from crescando.types import ProcessId
 C = TypeVar("C", bound=Config)
 
 REQUESTS_MAX = 8
-"""Requests of one process that wait for their question; more than a slow round can gather."""
+"""Maximum number of waiting requests per process; more than accumulate during a slow round."""
 
 
 class Leases:
-    """The requests that one leader has not answered.
-
-    Attributes
-    ----------
-    proof : int
-        The round of questions that the youngest of them waits for; 0 without any.
-    """
+    """A leader's waiting lease requests. `needed_round` is the round that the newest one awaits, or 0."""
 
     def __init__(self) -> None:
         self.proof = 0
         self._held: dict[ProcessId, deque[tuple[float, int]]] = {}
         self._fresh: dict[ProcessId, None] = {}
-        """Whose requests have come since the last turn."""
+        """The processes that have sent a request since the last call of `replies`."""
 
     def take(self, process: ProcessId, sent_s: float, proof: int) -> None:
-        """Take a request.
-
-        Parameters
-        ----------
-        process : ProcessId
-        sent_s : float
-            The asker's own time.
-        proof : int
-            The next round in which the leader asks the others.
-        """
+        """Queue a request, sent at `sent_s` on the requester's clock, until `next_round` is confirmed."""
         self._fresh[process] = None
         waiting = self._held.setdefault(process, deque())
         if len(waiting) < REQUESTS_MAX:
-            # An older one is not replaced: with slow rounds none would ever be answered.
+            # Keep the older requests. If newer ones replaced them, slow rounds would never grant any.
             waiting.append((sent_s, proof))
             self.proof = max(self.proof, proof)
 
     def answers(
         self, proven: int, mseq: MSeq[C], window: Window[C], ballot: Ballot, credit: int
     ) -> list[tuple[ProcessId, Pulse | Lease]]:
-        """Give what to tell members whose requests have come, or are proven; these are forgotten.
+        """Return a `Pulse` for each new request, and a `Lease` for each whose round is confirmed.
 
-        Parameters
-        ----------
-        proven : int
-            The highest round that a majority has answered; 0 while this leader may not have learned
-            all that its predecessors have decided.
-        mseq : MSeq
-        window : Window
-        ballot : Ballot
-        credit : int
-            As told with each sign of life.
+        `confirmed_round` must be 0 until this leader has learned everything that its predecessors decided.
         """
         answers: list[tuple[ProcessId, Pulse | Lease]] = []
         for process in self._fresh:
-            # What it has executed may be all there is for it, and somebody wait for it to know.
+            # Report the log position at once: a read may be waiting for the process to reach it.
             answers += _told_place(process, mseq, window, ballot, credit)
         self._fresh.clear()
         for process, waiting in list(self._held.items()):
@@ -95,14 +71,13 @@ class Leases:
         return answers
 
     def end_session(self, process: ProcessId) -> None:
-        """Forget what a process has asked."""
         self._held.pop(process, None)
         self._fresh.pop(process, None)
         if not self._held:
             self.proof = 0
 
     def clear(self) -> None:
-        """Forget everything: another leadership proves nothing of this one."""
+        """Discard all requests, because rounds from another term prove nothing."""
         self._held.clear()
         self._fresh.clear()
         self.proof = 0
@@ -111,7 +86,7 @@ class Leases:
 def _told_place(
     process: ProcessId, mseq: MSeq[C], window: Window[C], ballot: Ballot, credit: int
 ) -> list[tuple[ProcessId, Pulse]]:
-    """Give what tells a member up to where nothing comes for it that is not on its way already."""
+    """Return a pulse with the position up to which a member has been sent everything, if it is connected."""
     outbox = window.outboxes.get(process)
     if outbox is None or not outbox.is_open or not mseq.config.is_member(process):
         return []

@@ -7,13 +7,13 @@ from dataclasses import dataclass
 from crescando.routing.batch import HEADER_BYTES
 
 CONFIG_CREDIT_BYTES = 1 << 20
-"""Unstable configuration messages that a sender may have beyond its credit: some thousand votes."""
+"""Extra credit for a sender's configuration messages; enough for several thousand votes."""
 
 SENDER_BYTES = 4 << 20
-"""What a sender is granted of an empty window: some thousand operations on their way."""
+"""A sender's credit when the window is empty; enough for several thousand operations in flight."""
 
 LEAST_CREDIT_BYTES = 64 << 10
-"""What a sender is granted however full the window: one batch that is worth an instance."""
+"""A sender's credit when the window is full; enough for one reasonably sized batch."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -41,7 +41,7 @@ class RouterLimits:
         Unconfirmed bytes above which nothing more is proposed for a destination. Whole instances
         count, because they are retained for it.
     max_lag_s : float
-        Time after which a destination that owes a confirmation and sends none is reported to the supers.
+        Time after which a destination with overdue confirmations is reported to the supervisors.
     pulse_s : float
         Interval between the leader's heartbeats to application processes.
     leaderless_s : float
@@ -107,7 +107,7 @@ class RouterLimits:
             Number of senders that share the window.
         """
         share = self.window_bytes // max(1, n_senders)
-        # All of it up to half a window, then ever less.
+        # Full credit until the window is half full, then decreasing linearly.
         room = max(0, min(self.window_bytes, 2 * (self.window_bytes - held_bytes)))
         squeezed = self.sender_bytes * room // self.window_bytes
         return max(min(LEAST_CREDIT_BYTES, self.sender_bytes), min(share, squeezed))

@@ -1,4 +1,8 @@
-"""The messages of E-Cast between application processes and routers (RB13 §5.3–5.5)."""
+"""The messages of E-Cast between application processes and routers (RB13 §5.3–5.5).
+
+A *number* is a sender's sequence number, and a *position* is a log position. `credit` is the number of
+unstable bytes that the receiver may have in flight.
+"""
 
 from __future__ import annotations
 
@@ -12,27 +16,25 @@ from crescando.types import ProcessId
 
 
 class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
-    """The value of one instance: submissions in the order of their positions."""
+    """The value of one consensus instance: submissions in log order."""
 
     submissions: tuple[Submission, ...]
 
     @property
     def n_bytes(self) -> int:
-        """What the batch weighs."""
         return sum(submission.n_bytes for submission in self.submissions)
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True, tag="hello"):
-    """An application process begins a session with a router, and names the cluster epoch it knows."""
+    """An application process's first message on a connection, with the cluster epoch that it knows."""
 
     epoch: int = 0
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
-    """A router states its watermarks for this application process.
+    """A router's reply to `RouterHello`, repeated when the leader changes or messages must be resent.
 
-    The process sends (again) from ``learned + 1`` if the router leads, and has
-    at most `credit` bytes on their way that are not stable.
+    If the router is the leader, the process sends its messages from number ``learned + 1``.
     """
 
     ballot: Ballot
@@ -43,11 +45,10 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True, tag="welcome"):
 
 
 class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
-    """An application process takes a router for the leader and states where it stands.
+    """An application process's reply to the leader's welcome, with its log positions.
 
-    A leader sends nothing to a process before it has said this, and goes on
-    exactly behind `delivered`. Only what is up to `confirmed` counts as
-    confirmed: the process may be withholding confirmations.
+    The leader delivers nothing before this message, and then continues after `delivered`. `confirmed` is
+    lower if the process is withholding confirmations.
     """
 
     ballot: Ballot
@@ -56,7 +57,7 @@ class Resume(msgspec.Struct, frozen=True, array_like=True, tag="resume"):
 
 
 class Routers(msgspec.Struct, frozen=True, array_like=True, tag="routers"):
-    """Who the routers are: of two lists the one of the later epoch and membership is right."""
+    """The current routers. The list with the highest (epoch, membership number) applies."""
 
     epoch: int
     number: int
@@ -64,22 +65,20 @@ class Routers(msgspec.Struct, frozen=True, array_like=True, tag="routers"):
 
 
 class Route(msgspec.Struct, frozen=True, array_like=True, tag="route"):
-    """Consecutive messages on their way into the order."""
+    """Submits consecutive messages to the leader, to be appended to the log."""
 
     submission: Submission
 
     @property
     def n_bytes(self) -> int:
-        """What it weighs."""
         return self.submission.n_bytes
 
 
 class Deliver(msgspec.Struct, frozen=True, array_like=True, tag="deliver"):
-    """All that one instance holds for one destination.
+    """The messages of one instance for one destination, up to position `last`.
 
-    `previous` is the position of the message before it that this destination
-    was sent in this session, or what the destination stated at its begin: one
-    that has delivered less has missed something.
+    `previous` is the last position sent on this connection, or the one from `Resume`. A destination that has
+    not reached it has missed a message.
     """
 
     ballot: Ballot
@@ -90,7 +89,6 @@ class Deliver(msgspec.Struct, frozen=True, array_like=True, tag="deliver"):
 
     @property
     def n_bytes(self) -> int:
-        """What it weighs."""
         return sum(part.n_bytes for part in self.parts)
 
 
@@ -106,20 +104,16 @@ class Confirm(msgspec.Struct, frozen=True, array_like=True, tag="confirm"):
 
 
 class Fenced(msgspec.Struct, frozen=True, array_like=True, tag="fenced"):
-    """A destination has seen a higher ballot and delivers nothing of a lower one.
+    """Reports a higher ballot to a deposed leader, whose message the destination has rejected.
 
-    Clients, to which nothing is delivered, may say so too and are not listened to: whoever reads and
-    writes has no say in who leads.
+    Routers ignore it from clients, which must not be able to depose a leader.
     """
 
     ballot: Ballot
 
 
 class Stable(msgspec.Struct, frozen=True, array_like=True, tag="stable"):
-    """Every number up to `upto` is decided upon; those not excepted are stable.
-
-    States the sender's credit anew.
-    """
+    """Reports the outcome of a sender's numbers up to `upto`: stable, apart from `exceptions`."""
 
     upto: int
     exceptions: tuple[NotStable, ...]
@@ -127,7 +121,7 @@ class Stable(msgspec.Struct, frozen=True, array_like=True, tag="stable"):
 
 
 class Pulse(msgspec.Struct, frozen=True, array_like=True, tag="pulse"):
-    """The leader lives, has nothing for this process up to a position, and states its credit anew."""
+    """The leader's heartbeat to an application process. It has nothing more to send up to position `idle`."""
 
     ballot: Ballot
     idle: int
@@ -135,43 +129,41 @@ class Pulse(msgspec.Struct, frozen=True, array_like=True, tag="pulse"):
 
 
 class Expelled(msgspec.Struct, frozen=True, array_like=True, tag="expelled"):
-    """The process is no member since a position; its numbers above `learned` are void."""
+    """Reports that the process was expelled at `position`. Its numbers above `learned` are void."""
 
     position: int
     learned: int
 
 
 class ConfigRequest(msgspec.Struct, frozen=True, array_like=True, tag="config-request"):
-    """Ask for the routing configuration, or only for who lags: whoever follows the order knows it."""
+    """Requests a `ConfigState`. A process that follows the log already has the Config and can omit it."""
 
     wants_config: bool = True
 
 
 class Outdated(msgspec.Struct, frozen=True, array_like=True, tag="outdated"):
-    """The process lacks what it has confirmed, up to a position, and nobody can send it again.
+    """Reports that the process has lost deliveries that it confirmed, up to `position`, and must stop.
 
-    It has lost its state and must end. Until the supers have voted it out it
-    is a member, so nothing is said about its own messages.
+    They cannot be sent again. It remains a member until the supervisors vote it out, so its own messages are
+    not void.
     """
 
     position: int
 
 
 class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-state"):
-    """The routing configuration after a position, in its canonical encoding; empty if it is not wanted.
-
-    A leader also names the processes that live, perhaps, but owe confirmations
-    for too long: supers vote on them as on silent ones.
+    """The reply to a `ConfigRequest`.
 
     Attributes
     ----------
-    position : int
     config : bytes
+        The encoded Config after `position`; empty if it was not requested.
     lagging : tuple of ProcessId
+        Processes whose confirmations are overdue. Supervisors vote on them as if they were not responding.
     storages : tuple of ProcessId
-        The members of which a client may be told something, ascending.
+        The member storage processes, from which a client may receive results, sorted.
     lost : tuple of ProcessId
-        Members on nodes that consensus has declared lost, which any super expels.
+        Members on nodes that consensus has declared lost, which any supervisor expels.
     """
 
     position: int
@@ -182,19 +174,18 @@ class ConfigState(msgspec.Struct, frozen=True, array_like=True, tag="config-stat
 
 
 class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to"):
-    """The leader tells routers that every instance up to `instance` is stable, but some.
+    """The leader's notice to followers that the instances up to `instance` are stable, except `unstable`.
 
-    A follower that trims could not find out by itself what is told beside.
+    The remaining fields carry what a follower could not compute itself when it drops them.
 
     Attributes
     ----------
     lost : tuple of (ProcessId, int)
-        Every lost message that its sender has not acknowledged.
-    unstable : tuple of int
+        The sender and number of each lost message that the sender has not acknowledged.
     refusing : tuple of int
-        The instances from `refusing_since` on of which routing refused something.
+        The instances from `refusing_since` on that contain a refused message.
     trimmed : tuple of (ProcessId, int)
-        Per destination, the last position for it that is stable.
+        The last stable position addressed to each destination.
     """
 
     instance: int
@@ -206,12 +197,11 @@ class StableUpTo(msgspec.Struct, frozen=True, array_like=True, tag="stable-up-to
 
 
 class Inject(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
-    """Snapshot reads of a client, to be run outside the order (RB13 §6.7).
+    """A client's snapshot reads, which the leader routes without logging them (RB13 §6.7).
 
-    `reads` are numbered by the client in a series of its own: each number is
-    one attempt, sent once to one router, so that answers of two attempts never
-    mix. They run at a position not below `seen`, the highest that the session
-    has been told, and behind its own messages up to number `written`.
+    Reads are numbered separately from logged messages. Each attempt has its own number, so the results of
+    retries never mix. They run at or after position `seen`, the highest that the session has observed, and
+    after the client's own messages up to number `written`.
     """
 
     reads: Submission
@@ -220,10 +210,9 @@ class Inject(msgspec.Struct, frozen=True, array_like=True, tag="inject"):
 
 
 class DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-read"):
-    """Snapshot reads for one destination, at a position of the leader's choice.
+    """Snapshot reads for one destination, at a position chosen by the leader. They are not confirmed.
 
-    Sent after everything at or below `position` for this destination and
-    before anything above it; `previous` is as in `Deliver`. Nothing confirms it.
+    They follow all deliveries up to `position` and precede all later ones. `previous` is as in `Deliver`.
     """
 
     ballot: Ballot
@@ -233,11 +222,10 @@ class DeliverRead(msgspec.Struct, frozen=True, array_like=True, tag="deliver-rea
 
 
 class ReadRefused(msgspec.Struct, frozen=True, array_like=True, tag="read-refused"):
-    """Attempts of snapshot reads that will not be answered in full.
+    """A router's or destination's notice that these read attempts will not be answered completely.
 
-    Told by a router or by a destination. Unless `is_final`, the client sends
-    the whole read again; if it `pauses`, not before a while has passed, and
-    nothing else meanwhile.
+    Unless `is_final`, the client retries each read in full. If `pauses`, it first stops sending reads for a
+    while.
     """
 
     numbers: tuple[int, ...]
@@ -247,16 +235,15 @@ class ReadRefused(msgspec.Struct, frozen=True, array_like=True, tag="read-refuse
 
 
 class LeaseRequest(msgspec.Struct, frozen=True, array_like=True, tag="lease-request"):
-    """A storage process asks the leader whether it is a member still, and how far the order is."""
+    """A storage process's request for a read lease; `sent_s` is the time on its own clock."""
 
     sent_s: float
 
 
 class Lease(msgspec.Struct, frozen=True, array_like=True, tag="lease"):
-    """When the request of this time was sent its sender was no process that had been declared failed.
+    """Certifies that the receiver was a member when it sent the request with this `sent_s`.
 
-    Nothing above `position` had been told to anybody by then. The time is the
-    asker's own, echoed.
+    No process had observed anything above `position` at that time.
     """
 
     sent_s: float
@@ -264,6 +251,6 @@ class Lease(msgspec.Struct, frozen=True, array_like=True, tag="lease"):
 
 
 class Quorum(msgspec.Struct, frozen=True, array_like=True, tag="quorum"):
-    """A router says whether it knows of a leader that a majority backs, or for long has not."""
+    """Reports that a router has long had no majority-backed leader, or has one again."""
 
     is_there: bool

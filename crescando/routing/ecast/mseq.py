@@ -1,14 +1,14 @@
-"""The replicated m-seq: what every router computes from the learned batches alone.
+"""The m-seq (message sequence, or log): the state that every router computes from the learned batches.
 
-Rules of the file: a pure function of the learned sequence. Per sender the
-*learned* watermark decides what is appended: the next number is, a lower one
-is a duplicate, a higher one leaves a hole (the sender sends again). Nothing
-here knows who leads, who has confirmed, or what is stable; stability may lag
-and must never decide positions (INV-5). `destset`, scopes, `apply` and
-`suspects` are evaluated at the message's own prefix (INV-6), so a batch is cut
-into runs at every entry that changes the Config.
+Sources: RB13 Alg. 2, lines 13–14, and §5.6; EC11 §4.
 
-Sources: RB13 Alg. 2 lines 13–14 and §5.6; EC11 §4.
+Invariants:
+
+- Only a sender's next sequence number is appended. A lower one is a duplicate; a higher one follows a gap and
+  must be sent again.
+- Positions depend only on the learned batches, never on leadership, confirmations or stability (INV-5).
+- Each message is evaluated under the Config produced by all earlier messages (INV-6). A batch is therefore
+  split into *runs* at every configuration message.
 """
 
 from __future__ import annotations
@@ -28,22 +28,14 @@ from crescando.types import NO_POSITION, Position, ProcessId, position
 C = TypeVar("C", bound=Config)
 
 DEPARTED_MAX = 4096
-"""Former members whose last learned number is remembered, to answer late resubmissions."""
+"""Number of former members whose last sequence number is retained, to answer late resubmissions."""
 
 
 class Run(msgspec.Struct, Generic[C], eq=False):
-    """Appended messages of one submission, all routed by one Config.
+    """The appended messages ``start:stop`` of one submission, all routed by the same Config.
 
-    A configuration message is a run of its own.
-
-    Attributes
-    ----------
-    base : int
-        Index in the instance of the submission's first message.
-    start, stop : int
-        Which messages of the submission.
-    config : Config
-        The prefix of all of them.
+    A configuration message forms a run of its own. `base` is the index, within the instance, of the
+    submission's first message.
     """
 
     base: int
@@ -55,7 +47,7 @@ class Run(msgspec.Struct, Generic[C], eq=False):
 
     @property
     def routes(self) -> Routes:
-        """Where the messages go; worked out when it is first asked for."""
+        """The destinations of the messages, computed on first use."""
         routes = self._routes
         if routes is None:
             routes = self._routes = route(self.config, self.submission, self.start, self.stop)
@@ -63,14 +55,13 @@ class Run(msgspec.Struct, Generic[C], eq=False):
 
     @property
     def is_config(self) -> bool:
-        """Whether it is a configuration message."""
         return self.submission.kind.item(self.start) == CONFIG
 
     @property
     def joined(self) -> C | None:
-        """The Config after it, if by it its sender has become a member.
+        """The Config after this run if it is its sender's successful join, otherwise None.
 
-        Worked out anew by whoever needs it, as routing is: nothing of it has to be kept or sent.
+        It is recomputed on demand, so it need not be stored or included in snapshots.
         """
         if self.submission.first + self.start != 1 or not self.is_config:
             return None
@@ -83,24 +74,23 @@ class Run(msgspec.Struct, Generic[C], eq=False):
 
 @dataclass(frozen=True, slots=True)
 class Departure:
-    """When a process stopped being a member, and its last appended number."""
+    """The position at which a process ceased to be a member, and its last appended number."""
 
     position: int
     learned: int
 
 
 class Learned(msgspec.Struct, Generic[C], eq=False):
-    """What learning one batch did.
+    """The result of learning one batch.
 
     Attributes
     ----------
-    runs : list of Run
+    runs : list of MessageRun
+        The appended messages.
     suspected : set of ProcessId
-        Processes that this batch declared failed.
-    gaps : set of ProcessId
-        Senders of which something was skipped because a number is missing.
-    void : set of ProcessId
-        Senders of which something was skipped because they are no members.
+        The processes that the batch declared failed.
+    gaps, void : set of ProcessId
+        The senders whose messages were skipped because a number is missing, or because they are not members.
     """
 
     runs: list[Run[C]] = []
@@ -111,20 +101,20 @@ class Learned(msgspec.Struct, Generic[C], eq=False):
 
 @dataclass(slots=True)
 class MSeq(Generic[C]):
-    """The state that every router agrees on.
+    """The replicated state of the routers.
 
     Attributes
     ----------
     config : Config
-        After everything learned.
+        The Config after all learned messages.
     position : int
-        Of the last message learned (appended or not).
+        The position of the last learned message, even if it was skipped.
     learned : dict of ProcessId to int
-        Highest appended number per sender that is a member.
+        The highest appended number of each member.
     departed : dict of ProcessId to Departure
-        Former members, oldest first, at most `DEPARTED_MAX`.
+        Former members, oldest first.
     refused : dict of ProcessId to dict of int to str
-        Refused numbers and reasons that the sender has not acknowledged.
+        For each sender, the refused numbers that it has not acknowledged, with the reasons.
     """
 
     config: C
@@ -134,20 +124,15 @@ class MSeq(Generic[C]):
     refused: dict[ProcessId, dict[int, str]] = field(default_factory=dict)
 
     def learned_of(self, sender: ProcessId) -> int:
-        """Give the highest appended number of a sender, also of a former member."""
+        """Return the highest appended number of a current or former member, or 0."""
         if sender in self.departed:
             return self.departed[sender].learned
         return self.learned.get(sender, 0)
 
     def learn(self, instance: int, batch: Batch, *, defers: bool = False) -> Learned[C]:
-        """Append what the learned watermarks admit (RB13 Alg. 2, line 14).
+        """Append the messages of a decided batch that are next in sequence (RB13 Alg. 2, line 14).
 
-        Parameters
-        ----------
-        instance : int
-        batch : Batch
-        defers : bool
-            Leave data unrouted: `enter_refusals` is called later, for each run in order.
+        With `defers`, data messages are not routed, and the caller must call `record_refusals` later.
         """
         learned: Learned[C] = Learned()
         base = 0
@@ -161,10 +146,9 @@ class MSeq(Generic[C]):
         return learned
 
     def enter_refusals(self, runs: Iterable[Run[C]]) -> bool:
-        """Remember what routing refuses of runs that were learned; True if there was anything.
+        """Route the runs and record their refusals; return whether there were any.
 
-        Runs are entered in the order in which they were learned. What an early
-        one had refused and a later one acknowledges is forgotten again.
+        Runs must be passed in log order, because a later one can acknowledge an earlier refusal.
         """
         found = False
         for run in runs:
@@ -174,7 +158,7 @@ class MSeq(Generic[C]):
                     continue
                 found = True
                 if run.is_config or not (sender in self.learned or sender in self.departed):
-                    # Entered when it was learned; or the sender has been forgotten since.
+                    # Already recorded by `_append_config`, or the sender has been forgotten.
                     continue
                 for index in np.flatnonzero(run.routes.group == group).tolist():
                     self._refuse(sender, first + index, target)
@@ -184,12 +168,12 @@ class MSeq(Generic[C]):
 
     def _append(self, instance: int, base: int, submission: Submission, learned: Learned[C]) -> None:
         sender = submission.sender
-        # Who has been appended since it became a member has not departed.
+        # Fast path: a member that has a watermark cannot have departed.
         watermark = self.learned.get(sender, 0)
         if not (watermark and self.config.is_member(sender)) and self._is_void(submission):
             learned.void.add(sender)
             if sender not in self.departed and submission.first > 1:
-                # Its join may have fallen into a hole, of which it must be told.
+                # Its join may be in the gap, so it must be asked to resend.
                 learned.gaps.add(sender)
             return
         index = watermark + 1 - submission.first
@@ -211,13 +195,13 @@ class MSeq(Generic[C]):
                 return
             self._append_config(instance, base, submission, boundary, learned)
             if sender not in self.learned:
-                # The message ended its own sender's membership, or was no valid join.
+                # The message removed its own sender, or was an invalid join.
                 learned.void.add(sender)
                 return
             index = boundary + 1
 
     def _is_void(self, submission: Submission) -> bool:
-        """Whether nothing of a submission can have effect: its sender is no member, and does not join."""
+        """Return whether the sender has departed, or is neither a member nor joining."""
         sender = submission.sender
         if sender in self.departed:
             return True
@@ -258,7 +242,7 @@ class MSeq(Generic[C]):
             self._depart(process, at)
 
     def _depart(self, process: ProcessId, at: int) -> None:
-        # What was refused stays known: the process may yet ask what became of it.
+        # Keep its refusals, because the process may still ask for the outcome of its messages.
         self.departed[process] = Departure(at, self.learned.pop(process, 0))
         while len(self.departed) > DEPARTED_MAX:
             forgotten = next(iter(self.departed))

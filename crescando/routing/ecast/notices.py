@@ -1,7 +1,8 @@
-"""What a leader tells about the fate of messages: senders of their own, routers of all.
+"""Build the leader's stability notices: `Stable` for senders and `StableUpTo` for followers.
 
-Rules of the file: only what did not simply become stable is named. A refusal is
-final as soon as it is learned; that something is lost is known when it is stable.
+A message is *stable* once each destination has confirmed it or been declared failed. Notices carry a
+watermark and list only the exceptions. A refusal is final as soon as it is learned, whereas a message is
+known to be *lost* (no replica confirmed one of its ranges) only when no confirmation is outstanding.
 """
 
 from __future__ import annotations
@@ -22,18 +23,7 @@ C = TypeVar("C", bound=Config)
 def exceptions_of(
     refused: Mapping[int, str], lost: Iterable[int], *, told: int, upto: int
 ) -> tuple[NotStable, ...]:
-    """Give what a sender has not been told of its numbers that are not stable.
-
-    Parameters
-    ----------
-    refused : mapping of int to str
-        Numbers and reasons.
-    lost : iterable of int
-    told : int
-        The number up to which the sender has been told.
-    upto : int
-        The number up to which everything is decided upon.
-    """
+    """Return a sender's refused and lost messages above `reported`; lost ones only up to `upto`."""
     found = [
         NotStable(number, Verdict.REFUSED.value, reason)
         for number, reason in sorted(refused.items())
@@ -54,14 +44,9 @@ def stable_notices(
     acknowledged: Mapping[ProcessId, int],
     credit: int,
 ) -> list[tuple[ProcessId, Stable]]:
-    """Give what to tell senders of which something is settled; nothing to those who know it all.
+    """Return a notice for each sender that has a new outcome or has departed.
 
-    Parameters
-    ----------
-    acknowledged : mapping of ProcessId to int
-        The number up to which each sender says that it has been told.
-    credit : int
-        What each may have on its way now, in bytes.
+    `acknowledged` is the number up to which each sender has confirmed receiving its outcomes.
     """
     notices: list[tuple[ProcessId, Stable]] = []
     for sender in senders:
@@ -77,15 +62,7 @@ def stable_notices(
 
 
 def notice_of(learned: int, window: Window[C], refusing: Refusing) -> StableUpTo:
-    """Give what followers must know to drop what they have learned.
-
-    Parameters
-    ----------
-    learned : int
-        The instance up to which `window` holds what is unstable.
-    window : Window
-    refusing : Refusing
-    """
+    """Return the notice that lets followers drop the stable instances up to `learned`."""
     return StableUpTo(
         instance=learned,
         lost=tuple((sender, n) for sender, numbers in window.lost.items() for n in sorted(numbers)),

@@ -1,10 +1,10 @@
-"""What an application process has submitted and not heard to be stable (RB13 Alg. 1, lines 6–10).
+"""An application process's submitted messages, retained until they are stable (RB13 Alg. 1, lines 6–10).
 
-Rules of the file: numbers leave in order and are never taken back; what was
-sent under one leadership is sent again under the next from where its leader
-stands. No more is on its way than the leader has granted, one message apart
-that is larger by itself; configuration messages have a credit of their own.
-What credit holds back waits here.
+Invariants:
+
+- Messages are sent in order. A new leader is sent everything after the last number that it has.
+- The bytes in flight stay within the leader's credit, except for a single oversized message. Configuration
+  messages have an additional credit.
 """
 
 from __future__ import annotations
@@ -18,16 +18,9 @@ from crescando.routing.ecast.limits import CONFIG_CREDIT_BYTES
 
 
 class Outgoing:
-    """The unstable submissions of one process, in order: first those sent, then those to be sent.
+    """The unstable submissions of one process: first those in flight, then those `waiting` to be sent.
 
-    Attributes
-    ----------
-    credit : int
-        Bytes of data that may be sent and not stable.
-    sent : int
-        The last number sent in the present leadership.
-    waiting : deque of Submission
-        What is to be sent.
+    `credit` is the limit on data bytes in flight, and `sent` is the last number sent to the current leader.
     """
 
     def __init__(self) -> None:
@@ -44,15 +37,14 @@ class Outgoing:
 
     @property
     def on_way_bytes(self) -> int:
-        """What is sent and not stable weighs."""
+        """The size of the messages that are sent but not stable."""
         return self._data_bytes + self._config_bytes
 
     def add(self, submission: Submission) -> None:
-        """Take the next numbers in."""
         self.waiting.append(submission)
 
     def restart(self, learned: int, credit: int) -> None:
-        """Begin a leadership: everything above its `learned` is to be sent (again)."""
+        """Start over with a leader that has the numbers up to `learned`, and queue the rest for sending."""
         everything = [*self._on_way, *self.waiting]
         self._on_way.clear()
         self.waiting.clear()
@@ -64,11 +56,11 @@ class Outgoing:
                 self._send(submission.slice(0, known))
             if known < len(submission):
                 self.waiting.append(submission.slice(known, len(submission)))
-        # What has become stable of a part will not become so again: it would use up credit for ever.
+        # A slice that is already stable gets no further notice, and would occupy credit forever.
         self.settle(self._settled)
 
     def take(self) -> list[Submission]:
-        """Give what may be sent now."""
+        """Return the submissions that the credit allows, and mark them as sent."""
         taken: list[Submission] = []
         while self.waiting:
             head = self.waiting.popleft()
@@ -104,7 +96,7 @@ class Outgoing:
         return int(data[0]) if len(data) else len(head)
 
     def settle(self, upto: int) -> None:
-        """Drop what has become stable."""
+        """Drop the messages up to number `upto`."""
         self._settled = upto
         while self._on_way and self._on_way[0].last <= upto:
             part = self._on_way.popleft()
@@ -117,6 +109,6 @@ class Outgoing:
                 self.waiting.appendleft(head.slice(upto + 1 - head.first, len(head)))
 
     def drop_above(self, learned: int) -> None:
-        """Drop what will never be in the order: this process is no member any more."""
+        """Drop the submissions that will never be logged, because this process was expelled."""
         self._on_way = deque(part for part in self._on_way if part.first <= learned)
         self.waiting = deque(part for part in self.waiting if part.first <= learned)

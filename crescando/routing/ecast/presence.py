@@ -1,25 +1,14 @@
-"""Whether a router knows of a leader that a majority backs, and since when it does not.
+"""Detect a prolonged absence of a majority-backed leader.
 
-Rules of the file: a short absence is an election and nobody's business; a long
-one is told to every application process, and so is its end.
+The router reports it to its application processes, and also its end. A brief absence is a normal election and
+is not reported.
 """
 
 from __future__ import annotations
 
 
 class LeaderPresence:
-    """What a router tells about its group.
-
-    Parameters
-    ----------
-    patience_s : float
-        Absence after which it is told.
-
-    Attributes
-    ----------
-    is_there : bool
-        What is told now.
-    """
+    """A debounced flag: `has_leader` becomes false after `timeout_s` without a leader."""
 
     def __init__(self, patience_s: float) -> None:
         self.patience_s = patience_s
@@ -27,7 +16,7 @@ class LeaderPresence:
         self._absent_since_s: float | None = None
 
     def look(self, *, is_present: bool, now_s: float) -> bool:
-        """Take what holds in this turn; True if what is told has changed."""
+        """Record whether there is a leader now; return whether `has_leader` changed."""
         if is_present and self._absent_since_s is None:
             return False
         told = self.is_there
@@ -41,12 +30,12 @@ class LeaderPresence:
 
     @property
     def is_certain(self) -> bool:
-        """Whether there was a leader at the last look."""
+        """Whether there was a leader at the last update."""
         return self._absent_since_s is None
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to look again if nothing happens before."""
+        """When the timeout expires, if it is running."""
         if self._absent_since_s is None or not self.is_there:
             return None
         return self._absent_since_s + self.patience_s

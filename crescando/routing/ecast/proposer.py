@@ -1,15 +1,13 @@
-"""What waits at a leader to be proposed: whose turn it is, and what has to stay behind.
+"""Queue the leader's incoming submissions and combine them fairly into consensus proposals.
 
-Rules of the file: senders take turns, and one that has waited for nothing yet
-goes before those with a backlog, so that a small one is in the next batch
-whatever the others have. Configuration messages have a bound of their own that
-no data and no slow destination can use up. A destination with too large a
-backlog holds back only what is addressed to it and what the same senders sent
-later. Work is done per batch and per submission in it, never per sender that
-merely waits.
+Sources: RB13 §5.5 (congestion control); fair queueing with two lists, of new and of backlogged senders.
 
-Sources: RB13 §5.5 (congestion control); the turns are those of fair queueing
-with two lists, new and old.
+Invariants:
+
+- Senders take turns, and new senders precede backlogged ones, so a light sender gets into the next batch.
+- Configuration messages have their own budget, which data and slow destinations cannot exhaust.
+- A slow destination blocks only the messages addressed to it and their senders' later messages.
+- Work is proportional to the proposed submissions, not to the number of waiting senders.
 """
 
 from __future__ import annotations
@@ -31,13 +29,13 @@ from crescando.types import ProcessId
 C = TypeVar("C", bound=Config)
 
 TURNS_PER_BATCH = 8
-"""A sender with more to say gets at most this part of a batch while others wait."""
+"""While other senders wait, one turn fills at most 1 / TURNS_PER_BATCH of a batch."""
 
 Turns = OrderedDict[ProcessId, None]
 
 
 class _Queue(msgspec.Struct):
-    """What one sender has waiting."""
+    """One sender's waiting submissions and their totals."""
 
     waiting: deque[Submission] = msgspec.field(default_factory=deque)
     n_messages: int = 0
@@ -46,7 +44,7 @@ class _Queue(msgspec.Struct):
 
 
 class _Draft(msgspec.Struct):
-    """A batch in the making, and the room that is left in it."""
+    """A batch under construction. `messages` and `n_bytes` are its remaining capacity."""
 
     messages: int
     n_bytes: int
@@ -57,19 +55,10 @@ class _Draft(msgspec.Struct):
 
 
 class Proposer(Generic[C]):
-    """The submissions that a leader has taken and not yet proposed; a new one per leadership.
+    """The submissions that a leader has accepted but not yet proposed. Each term as leader has a new one.
 
-    Parameters
-    ----------
-    broadcast : AtomicBroadcast
-        What it proposes again counts as taken.
-    limits : RouterLimits
-
-    Attributes
-    ----------
-    first_proposed : int or None
-        The instance of the first batch proposed; what predecessors may have
-        decided lies below.
+    Values that consensus proposes again after an election count as accepted. `first_proposed` is the first
+    instance that this object proposed; everything that earlier leaders decided lies below it.
     """
 
     def __init__(self, broadcast: AtomicBroadcast[Batch], limits: RouterLimits) -> None:
@@ -95,22 +84,21 @@ class Proposer(Generic[C]):
                 self._taken[submission.sender] = submission.last
 
     def taken(self, sender: ProcessId) -> int:
-        """Give the number up to which a sender's messages wait here or are proposed, or 0."""
+        """Return a sender's last number that is queued or proposed, or 0."""
         return self._taken.get(sender, 0)
 
     @property
     def held(self) -> frozenset[ProcessId]:
-        """The senders whose next message must wait for a slow destination."""
+        """The senders whose next message is waiting for a slow destination."""
         return frozenset(self._held)
 
     @property
     def is_holding(self) -> bool:
-        """Whether any sender must wait for a slow destination."""
         return bool(self._held)
 
     @property
     def open_bytes(self) -> tuple[int, int]:
-        """What is proposed and not learned yet weighs: its data, and its configuration messages."""
+        """The data bytes and configuration bytes that are proposed but not yet learned."""
         for _ in range(len(self._open) - self.broadcast.n_open):
             data, config = self._open.popleft()
             self._open_data -= data
@@ -124,18 +112,18 @@ class Proposer(Generic[C]):
 
     @property
     def is_caught_up(self) -> bool:
-        """Whether everything has been learned that earlier leaders may have decided."""
+        """Whether this leader has learned everything that earlier leaders may have decided."""
         if self.first_proposed is None:
             return not self.broadcast.n_open and self.broadcast.can_propose()
         return self.broadcast.learned >= self.first_proposed - 1
 
-    # Taking in.
+    # Queueing.
 
     def put(self, submission: Submission) -> bool:
-        """Take a sender's next messages; False if it has sent far more than it may.
+        """Queue a sender's next messages; return False if it has far exceeded its credit.
 
-        An honest sender has at most its credit unstable, or one larger message,
-        and a bounded amount of configuration messages beside.
+        A correct sender has at most its credit, or one oversized message, in flight, plus a bounded amount of
+        configuration messages.
         """
         sender = submission.sender
         queue = self._queues.get(sender)
@@ -154,7 +142,7 @@ class Proposer(Generic[C]):
         return True
 
     def forget(self, sender: ProcessId) -> None:
-        """Drop what a sender has waiting: it is void, or will be sent again."""
+        """Drop a sender's queued messages, which are void or will be sent again."""
         self._taken.pop(sender, None)
         queue = self._queues.pop(sender, None)
         if queue is None:
@@ -187,7 +175,7 @@ class Proposer(Generic[C]):
     # Proposing.
 
     def propose(self, window: Window[C], config: C) -> bool:
-        """Propose what waits, as batches; True if anything was proposed."""
+        """Propose batches while consensus has room; return whether any was proposed."""
         if not self._queues:
             return False
         self._release(window, config)
@@ -211,7 +199,7 @@ class Proposer(Generic[C]):
         )
 
     def _release(self, window: Window[C], config: C) -> None:
-        """Let those go that waited for destinations which are not slow any more, or not theirs."""
+        """Requeue the blocked senders if the set of slow destinations or the Config has changed."""
         if self._held_for[0] == window.slow and self._held_for[1] is config:
             return
         self._held_for = (frozenset(window.slow), config)
@@ -223,7 +211,10 @@ class Proposer(Generic[C]):
             self._line_up(sender, queue.waiting[0], self._backlogged)
 
     def _draft(self, window: Window[C]) -> _Draft:
-        """Take the next batch out of what waits."""
+        """Build the next batch: configuration messages first, then new senders, then backlogged ones.
+
+        If new senders crowded the backlogged ones out of the previous batch, one of those goes before them.
+        """
         data, config = self.open_bytes
         limits = self.limits
         draft = _Draft(limits.batch_messages, limits.batch_bytes)
@@ -243,7 +234,7 @@ class Proposer(Generic[C]):
         return draft
 
     def _draw(self, line: Turns, draft: _Draft, turns: int | None = None) -> None:
-        """Let senders of a line add to the batch, until it is full or they have had their turns."""
+        """Add a turn of each sender until the batch is full, none is left, or `turns` have been taken."""
         is_config = line is self._configuring
         while line and not draft.is_full and turns != 0:
             sender, _ = line.popitem(last=False)
@@ -286,22 +277,21 @@ class Proposer(Generic[C]):
                 turns -= 1
 
     def _turn_of(self, head: Submission, draft: _Draft) -> int:
-        """Give how many messages at the front of a submission the batch has room and turn for."""
+        """Return how many leading messages of a submission fit into the batch and into one turn."""
         messages, n_bytes = draft.messages, draft.n_bytes
         if self._fresh or self._backlogged:
             messages = min(messages, max(1, self.limits.batch_messages // TURNS_PER_BATCH))
             n_bytes = min(n_bytes, self.limits.batch_bytes // TURNS_PER_BATCH)
         n = min(messages, head.fitting(n_bytes))
         if n == 0 and draft.messages and (not draft.taken or head.fitting(draft.n_bytes)):
-            # One message is never too large for a turn, nor for a batch of its own.
+            # A single message may exceed a turn, or a batch that is otherwise empty.
             return 1
         return n
 
     def _unobstructed(self, head: Submission, n: int) -> int:
-        """Give how many of the first `n` messages may go before one that a slow destination holds back.
+        """Return how many of the first `n` messages precede the first one addressed to a slow destination.
 
-        Cut before a configuration message too if anybody is slow, since the
-        Config that routes what follows is not known yet.
+        Counting also stops at a configuration message, because the Config after it is not known yet.
         """
         slow, config = self._held_for
         if config is None:
@@ -326,12 +316,11 @@ class Proposer(Generic[C]):
 
 
 def _leading(head: Submission) -> int:
-    """Give how many configuration messages a submission begins with."""
     others = np.flatnonzero(head.kind != CONFIG)
     return int(others[0]) if len(others) else len(head)
 
 
 def _weights(batch: Batch) -> tuple[int, int]:
-    """Give the bytes of a batch's data and of its configuration messages."""
+    """Return a batch's data bytes and configuration bytes."""
     config = sum(submission.config_bytes for submission in batch.submissions)
     return batch.n_bytes - config, config

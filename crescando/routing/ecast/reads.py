@@ -1,18 +1,18 @@
-"""Snapshot reads through the lead router: outside the order, at one position of it (RB13 §6.7).
+"""Route snapshot reads, which pass through the leader but are not logged (RB13 §6.7).
 
-Rules of the file: reads are routed by the present Config at the position p of
-the last message learned, and each destination is sent its part behind
-everything at or below p and before anything above it. None is routed before a
-majority has answered, under the leader's ballot, a question that was put after
-the read had come: till then another leader may have acknowledged what this one
-does not know, and a destination declared failed meanwhile would not know it
-either (INV-10). No clock is asked for that (Ongaro 2014, §6.4, "read index"). Nor is a
-read routed before the leader has learned all that its predecessors may have
-decided, nor below what its session has seen or written; till then it is held.
-What is held and what waits for a destination is bounded, in time, number and
-bytes, of each client and of all (`allowance`); over it reads are refused with
-the word to pause, and their clients send them later, whole, as other attempts.
-A read is never sent twice by one router.
+A read is routed by the current Config at the last learned position. Each destination receives it after all
+deliveries up to that position and before all later ones.
+
+Invariants:
+
+- A read waits until a majority confirms the leader in a heartbeat *round* that started after the read arrived
+  (INV-10). Otherwise another leader might have acknowledged later writes, or declared a destination failed.
+  This needs no clock (Ongaro 2014, §6.4, "read index").
+- It also waits until the leader has learned its predecessors' decisions and everything that the client's
+  session has seen or written.
+- Waiting is bounded in time, and in number and bytes by `ReadQuota`. Excess reads are refused, and the client
+  retries them later as new attempts.
+- A router never sends a read twice.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ _PASSING = frozenset(_REFUSALS.values())
 
 @dataclass(frozen=True, slots=True)
 class _Held:
-    """Reads of one client that may not run yet."""
+    """One client's reads that cannot be routed yet. They are refused at `due_s`."""
 
     inject: Inject
     proof: int
@@ -58,7 +58,7 @@ class _Held:
 
 @dataclass(frozen=True, slots=True)
 class _Queued:
-    """Reads at one position that wait until one destination has been sent what lies before."""
+    """Routed reads that wait until their destination has been sent all deliveries up to `position`."""
 
     position: int
     parts: tuple[Delivery, ...]
@@ -66,25 +66,19 @@ class _Queued:
 
 
 class Reads(Generic[C]):
-    """The snapshot reads of one router.
+    """The snapshot reads of one router: first *held* by client, then `waiting` by destination.
 
-    Parameters
-    ----------
-    limits : RouterLimits
-        Reads are held for `leaderless_s` before they are refused, and a client asks
-        again. These are two election times at least: a leader that is backed may
-        need two rounds, and a read that is asked again begins anew.
+    Reads are held for at most ``limits.leaderless_s``. That is at least two election timeouts, because a
+    healthy leader may need two rounds and a retry starts over.
 
     Attributes
     ----------
-    allowance : Allowance
-        What is held, and what waits for destinations.
     injected, refused : int
-        How many reads were routed, and how many attempts were refused.
+        Counts of the reads routed and the attempts refused.
     waiting : dict of ProcessId to deque
-        Routed reads, by the destination for which they wait; there are none without any.
-    proof : int
-        The round of questions that the youngest of the held reads waits for; 0 if none is held.
+        The routed reads of each destination. Empty queues are removed.
+    needed_round : int
+        The round that the newest held read awaits, or 0.
     """
 
     def __init__(self, limits: RouterLimits) -> None:
@@ -101,17 +95,9 @@ class Reads(Generic[C]):
     # Inputs.
 
     def take(self, client: ProcessId, inject: Inject, *, is_led: bool, proof: int, now_s: float) -> bool:
-        """Take reads of a client; False if they are malformed and its session must end.
+        """Hold a client's reads until `next_round` is confirmed, or refuse them.
 
-        Parameters
-        ----------
-        client : ProcessId
-        inject : Inject
-        is_led : bool
-            Whether this router leads.
-        proof : int
-            The next round in which it asks the others; the reads run when a majority has answered it.
-        now_s : float
+        Returns False if they are malformed, in which case the connection must be closed.
         """
         reads = inject.reads
         if reads.sender != client or fault_of(reads) or (reads.kind != MessageKind.READ).any():
@@ -128,7 +114,7 @@ class Reads(Generic[C]):
         return True
 
     def end_session(self, peer: ProcessId) -> None:
-        """Forget what a client asked, and refuse what waits for a destination."""
+        """Drop the peer's own held reads, and refuse the reads that are waiting to be sent to it."""
         queue = self._held.pop(peer, None)
         while queue:
             self._release(queue)
@@ -139,7 +125,7 @@ class Reads(Generic[C]):
                 self._refuse(part.sender, part.number.tolist(), f"the connection to {peer} was closed")
 
     def change_leadership(self) -> None:
-        """Begin afresh: nothing that was asked under another leadership is answered."""
+        """Refuse all reads accepted in the previous term."""
         for peer in list(self.waiting):
             self.end_session(peer)
         for client, queue in self._held.items():
@@ -148,21 +134,14 @@ class Reads(Generic[C]):
         self._held.clear()
         self.proof = 0
 
-    # A turn of the leader.
+    # Routing and sending, on the leader.
 
     def inject(
         self, mseq: MSeq[C], outboxes: Mapping[ProcessId, Outbox[C]], *, proven: int, now_s: float
     ) -> None:
-        """Route what may run now; it waits for its destinations until `due` gives it.
+        """Route the held reads that may run, and refuse those that have timed out. `due` then returns them.
 
-        Parameters
-        ----------
-        mseq : MSeq
-        outboxes : mapping of ProcessId to Outbox
-        proven : int
-            The highest round that a majority has answered; 0 while this leader may not have learned
-            all that its predecessors have decided.
-        now_s : float
+        `confirmed_round` must be 0 until this leader has learned everything that its predecessors decided.
         """
         if not self._held:
             return
@@ -192,11 +171,11 @@ class Reads(Generic[C]):
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing is to be routed, waits for its destination, or is to be told to clients."""
+        """Whether there are no held reads, waiting reads or unsent refusals."""
         return not (self._held or self.waiting or self._refusals)
 
     def due(self, process: ProcessId, outbox: Outbox[C], ballot: Ballot) -> list[DeliverRead]:
-        """Give the reads that come before the next instance a destination is to be sent."""
+        """Remove and return the reads that precede a destination's next unsent instance."""
         queue = self.waiting.get(process)
         messages: list[DeliverRead] = []
         unsent = outbox.entries[outbox.n_sent].instance if outbox.n_sent < len(outbox.entries) else None
@@ -210,13 +189,12 @@ class Reads(Generic[C]):
         return messages
 
     def take_refusals(self) -> list[tuple[ProcessId, ReadRefused]]:
-        """Give what is to be told to clients."""
         refusals, self._refusals = self._refusals, []
         return refusals
 
     @property
     def wake_at_s(self) -> float | None:
-        """When what is held must be refused."""
+        """When the oldest held read times out."""
         return earliest(*(queue[0].due_s for queue in self._held.values() if queue)) if self._held else None
 
     def _route(
@@ -226,7 +204,7 @@ class Reads(Generic[C]):
         outboxes: Mapping[ProcessId, Outbox[C]],
         parts: dict[ProcessId, list[Delivery]],
     ) -> None:
-        """Split reads by destination, away from busy and unreachable ones where another replica is."""
+        """Split reads by destination, avoiding busy and unreachable replicas where possible."""
         ranks: dict[ProcessId, int] = {}
 
         def rank(process: ProcessId) -> int:
@@ -245,7 +223,7 @@ class Reads(Generic[C]):
         positions = np.full(len(reads), _reached(mseq), np.int64)
         for process, part in split(reads, 0, routes, positions):
             parts.setdefault(process, []).append(part)
-            # At once: what the next client asks in this turn must not count on the same room.
+            # Count it now, so that the next client in this turn sees the reduced capacity.
             self._queued_bytes[process] = self._queued_bytes.get(process, 0) + part.n_bytes
             self.allowance.add(part.sender, len(part), part.n_bytes)
             self.injected += len(part)
@@ -273,12 +251,12 @@ class Reads(Generic[C]):
 
 
 def _reached(mseq: MSeq[C]) -> int:
-    """Give the position at which reads run; before the first message a place that none takes."""
+    """Return the position at which reads run; in an empty log 0, which no message has."""
     return max(mseq.position, 0)
 
 
 def _may_run(client: ProcessId, inject: Inject, mseq: MSeq[C]) -> bool:
-    """Whether the order has reached what the reader's session has seen and written."""
+    """Return whether the client is a member and the log includes everything it has seen and written."""
     return (
         mseq.config.is_member(client)
         and inject.seen <= mseq.position

@@ -1,11 +1,10 @@
-"""The order as one router holds it: what it has learned, what is not stable, and what is not routed.
+"""One router's view of the log: the m-seq, the send window and the unrouted backlog.
 
-Rules of the file: a leader routes what it learns, at once; a follower keeps it
-unrouted, and drops it when its leader says that it is stable. One that is to
-lead, or to give a snapshot, makes up for that in slices of bounded work, so
-that between them it hears and says what the others wait for: a destination that
-confirms nothing may have left a hundred thousand instances. Till then it does
-not lead. Nothing is known here of sessions, and nothing is sent.
+A leader routes each instance as it learns it. A follower keeps instances unrouted until the leader reports
+them stable, and must route that backlog before it can lead or provide a snapshot. It does so in bounded
+slices, so that heartbeats continue: a stalled destination can leave 100,000 instances unstable.
+
+This module knows nothing of connections and sends nothing.
 """
 
 from __future__ import annotations
@@ -26,25 +25,20 @@ C = TypeVar("C", bound=Config)
 
 
 class Record(Generic[C]):
-    """What one router holds of the order.
-
-    Parameters
-    ----------
-    config : Config
-        The configuration before the first message.
-    limits : RouterLimits
+    """Applies learned batches and stability notices for `Router`.
 
     Attributes
     ----------
     mseq : MSeq
-    window : Window
-        What is routed and not stable.
+        The replicated state.
+    window : SendWindow
+        The instances that are routed but not stable.
     due : dict of ProcessId to None
-        Destinations for which there may be something to send.
+        The destinations that may have deliveries to be sent.
     settled : dict of ProcessId to None
-        Senders for which there may be something to answer.
+        The senders that may have new outcomes to be reported.
     hint : StableUpTo or None
-        What the leader has said last, if it tells of more than is learned.
+        The leader's latest stability notice, until it has been applied completely.
     """
 
     def __init__(self, config: C, limits: RouterLimits) -> None:
@@ -61,13 +55,13 @@ class Record(Generic[C]):
 
     @property
     def n_pending(self) -> int:
-        """How much is not stable, as far as this router knows; 0 when all is at rest."""
+        """The amount of unstable work known to this router; 0 when it is quiescent."""
         return self.window.n_pending + len(self._backlog)
 
     # Learning.
 
     def learn(self, instance: int, batch: Batch, *, routes: bool) -> Learned[C]:
-        """Take a decided instance in, and route it now or later."""
+        """Apply a decided instance. Route it now if `routes`, otherwise add it to the backlog."""
         window = self.window
         if window.lost:
             window.take_acknowledged(batch.submissions)
@@ -81,7 +75,7 @@ class Record(Generic[C]):
         return learned
 
     def _admit(self, instance: int, learned: Learned[C]) -> None:
-        """Route an instance, and take it into the send window."""
+        """Route an instance and add it to the send window."""
         self._enter_refusals(instance, learned.runs)
         entry = entry_of(instance, learned.runs, learned.suspected)
         self.due |= dict.fromkeys(entry.last)
@@ -100,34 +94,33 @@ class Record(Generic[C]):
             self.settle(self.window.suspect(process))
 
     def settle(self, senders: set[ProcessId]) -> None:
-        """Note that something has become of messages of some senders."""
+        """Mark senders as having new outcomes."""
         for sender in sorted(senders):
             self.settled[sender] = None
 
-    # What was not routed.
+    # The backlog.
 
     @property
     def is_routed(self) -> bool:
-        """Whether all that was learned is in the window, or stable."""
+        """Whether the backlog is empty."""
         return not self._backlog
 
     def route_slice(self) -> None:
-        """Make up for some of what was not routed."""
+        """Route a bounded part of the backlog."""
         limits = self._limits
         for instance, learned in self._backlog.take(limits.slice_instances, limits.slice_messages):
             self._admit(instance, learned)
         if self.is_routed:
-            # What declared a process failed may have been dropped before what awaits it.
+            # The instance that declared a process failed may have been dropped before one that awaits it.
             self.settle(self.window.await_members(self.mseq.config.is_member))
 
     # Stability.
 
     def hear(self, hint: StableUpTo) -> None:
-        """Remember what the leader says is stable."""
         self.hint, self._hinted = hint, 0
 
     def take_hint(self, learned: int) -> bool:
-        """Drop what the leader has said is stable, up to what is learned; True if there is anything new."""
+        """Drop the learned instances that the hint reports as stable; return whether it made progress."""
         hint = self.hint
         if hint is None:
             return False
@@ -143,17 +136,17 @@ class Record(Generic[C]):
         return True
 
     def notice(self, learned: int) -> StableUpTo:
-        """Give what followers must know to drop what they have learned."""
+        """Return the stability notice for followers."""
         return notice_of(learned, self.window, self._refusing)
 
     # Snapshots.
 
     def snapshot(self) -> RouterSnapshot:
-        """Give all of this as a value; everything must be routed."""
+        """Return this state as a snapshot. The backlog must be empty."""
         return take_snapshot(self.mseq, self.window)
 
     def install(self, instance: int, snapshot: RouterSnapshot) -> None:
-        """Hold what another router held after an instance; the outboxes are new and closed."""
+        """Replace this state with a snapshot taken after `instance`. All outboxes start closed."""
         self.mseq, self.window = restore(snapshot, self._config_type, Window(self._limits.lag_bytes))
         self._backlog = Backlog()
         self._refusing.begin(instance + 1)

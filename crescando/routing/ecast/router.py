@@ -1,15 +1,16 @@
-"""The router role of E-Cast (RB13 Alg. 2), over batches and over any atomic broadcast.
+"""The E-Cast router (RB13 Alg. 2): orders submitted messages by atomic broadcast and delivers them.
 
-Rules of the file: what is agreed upon lives in `MSeq`, who has confirmed in
-`Window`, both in a `Record`; what waits to be proposed in `Proposer`. This file
-holds sessions and forwards what is learned. A turn's work is per batch, and per
-process that has something to do with it. Only a leader proposes, forwards and
-answers, yet nothing breaks when two routers believe to lead: positions come from
-the m-seq, destinations refuse the lower ballot, and duplicates fall to the
-learned watermark.
+`Proposer` batches the submissions, and `RouterLog` holds the learned messages until they are *stable*:
+confirmed by every destination that has not failed. This module handles the connections and drives both, one
+*turn* (some inputs, then `flush`) at a time. A turn's work is proportional to the batches and processes
+involved.
 
-Before a message is sent to a process, every preceding unstable message for it
-is sent first; a session resumes at the position that the process states.
+Invariants:
+
+- Only the leader proposes, delivers and reports outcomes.
+- Two simultaneous leaders are safe: positions come from consensus, destinations reject the lower ballot, and
+  duplicates are recognised by their sequence numbers.
+- Each destination is sent its unstable messages in log order, starting at the position that it reports.
 """
 
 from __future__ import annotations
@@ -59,23 +60,14 @@ from crescando.types import NO_POSITION, ProcessId
 C = TypeVar("C", bound=Config)
 
 ECAST = frozenset({Route, Confirm, Hello, Resume, Fenced, Inject, ConfigRequest, LeaseRequest, StableUpTo})
-"""What a router takes itself; all else that routers say is the broadcast's."""
+"""The messages that the router handles itself. All others from routers go to the broadcast."""
 
 PULSES_MAX = 256
-"""Signs of life sent at a time: with more sessions than this they come round in turns."""
+"""Maximum number of heartbeats per pulse. Further connections are served round-robin."""
 
 
 class Router(Generic[C]):
-    """One router process's core.
-
-    Parameters
-    ----------
-    me : ProcessId
-    config : Config
-        The configuration before the first message.
-    broadcast : AtomicBroadcast
-    limits : RouterLimits
-    """
+    """The I/O-free core of a router process. `config` is the Config before the first message."""
 
     def __init__(
         self,
@@ -103,7 +95,7 @@ class Router(Generic[C]):
         self._lacking: dict[ProcessId, None] = {}
         self.fellows = Fellows(me, broadcast)
         self._is_leaderless = True
-        # One that is quiet at times tells nothing between inputs, unless it is time.
+        # A broadcast that has `is_quiet` needs flushing only after relevant input or at its wake-up time.
         self._may_be_quiet = hasattr(broadcast, "is_quiet")
         self._has_news = True
         self._broadcast_wake_at_s: float | None = None
@@ -112,46 +104,42 @@ class Router(Generic[C]):
 
     @property
     def _led(self) -> bool:
-        """Whether this router acts as the leader in this turn."""
         return self._led_ballot is not None
 
     @property
     def _proven(self) -> int:
-        """The last round that a majority has answered, once all is learned that was decided before."""
+        """The last round that a majority confirmed; 0 until all earlier leaders' decisions are learned."""
         return self.broadcast.answered_round if self.proposer.is_caught_up else 0
 
     @property
     def mseq(self) -> MSeq[C]:
-        """What has been learned."""
         return self.record.mseq
 
     @property
     def window(self) -> Window[C]:
-        """What has been routed and is not stable."""
         return self.record.window
 
     @property
     def n_pending(self) -> int:
-        """How much is not stable, as far as this router knows; 0 when all is at rest."""
+        """The amount of unstable work known to this router; 0 when it is quiescent."""
         return self.record.n_pending
 
     # Inputs.
 
     def on_start(self, now_s: float) -> None:
-        """Ask for sessions with the other routers."""
         self.broadcast.on_start(now_s)
         self._has_news = True
         self._out.connect += self.fellows.wanted()
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Begin a session; an application process speaks first."""
+        """Handle a new connection. An application process counts as connected only after its hello."""
         if peer.role == self.me.role:
             self.fellows.on_connected(peer)
             self.broadcast.on_connected(peer, now_s)
             self._has_news = True
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """End a session: what it was sent and did not confirm will be sent again."""
+        """Handle a closed connection. Unconfirmed deliveries are sent again after reconnection."""
         if peer.role == self.me.role:
             self.broadcast.on_disconnected(peer, now_s)
             self._has_news = True
@@ -167,7 +155,7 @@ class Router(Generic[C]):
             self.window.outboxes[peer].close()
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Ask a router again later, as long as it is one of us."""
+        """Schedule another connection attempt to a router."""
         if peer.role == self.me.role:
             self.broadcast.on_refused(peer, now_s)
             self._has_news = True
@@ -177,10 +165,10 @@ class Router(Generic[C]):
         """Routers execute nothing."""
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take one message from a router or an application process."""
+        """Handle a message, and set `is_quiet` if it produces no output."""
         kind = type(message)
         if kind is Confirm:
-            # Half of all that a leader hears.
+            # Checked first, because half of a leader's messages are confirmations.
             self.is_quiet = not self._confirm(peer, message.position, message.is_starved)
         elif kind in ECAST:
             self.is_quiet = False
@@ -192,7 +180,6 @@ class Router(Generic[C]):
                 self._has_news = True
 
     def _take(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take one message of E-Cast's own."""
         match message:
             case Route():
                 self._on_route(peer, message.submission)
@@ -216,13 +203,7 @@ class Router(Generic[C]):
                     self.record.hear(message)
 
     def change_routers(self, *, add: ProcessId | None = None, remove: ProcessId | None = None) -> str:
-        """Have the group grow by a router that stands by, or shrink by one.
-
-        Returns
-        -------
-        str
-            Empty if it was proposed; else why it cannot be.
-        """
+        """Propose adding a standby or removing a router; return an error message or an empty string."""
         number = self.broadcast.membership.number
         self._has_news = True
         return self.broadcast.request_change(Change(number, add=add, remove=remove, resizes=True))
@@ -232,14 +213,14 @@ class Router(Generic[C]):
         return Routers(self.broadcast.epoch, membership.number, membership.members)
 
     def _take_membership(self) -> None:
-        """Speak with whoever is new among the routers, and let everybody know who they are."""
+        """Connect to new routers, and announce the membership to the application processes."""
         self._out.connect += self.fellows.wanted()
         notice = self._routers_message()
         self._out.send.extend((peer, notice) for peer in self._sessions)
 
     def _on_hello(self, peer: ProcessId, message: Hello) -> None:
         if message.epoch > self.broadcast.epoch:
-            # It knows a later epoch, in which there is no place for this router.
+            # The peer knows a later epoch, so this router is obsolete.
             self._out.reset.append(peer)
             return
         self._sessions[peer] = None
@@ -254,13 +235,13 @@ class Router(Generic[C]):
             return
         outbox = self.window.outbox(peer)
         if outbox.is_open:
-            # Said once already in this session: where to go on is old news. What it has confirmed
-            # may not be, since it then owes no confirmation of its own.
+            # A repeated Resume. Its position is stale, but it may carry a confirmation that is not sent
+            # again.
             self._confirm(peer, message.confirmed)
             return
         if message.delivered < outbox.trimmed:
-            # What it lacks has left the window: it is not the process that
-            # confirmed it, or it lost its state. It must return as a new one.
+            # It lacks deliveries that it confirmed and that have been discarded, so it has lost its state and
+            # must rejoin as a new incarnation.
             self._out.send.append((peer, Outdated(outbox.trimmed)))
             self.laggards.accuse(peer)
             return
@@ -269,7 +250,7 @@ class Router(Generic[C]):
         self.record.due[peer] = None
 
     def _confirm(self, peer: ProcessId, position: int, is_starved: bool = False) -> bool:
-        """Count a confirmation; True if there may be something to answer, send or propose now."""
+        """Record a confirmation; return whether there may now be something to report, send or propose."""
         window = self.window
         settled = window.confirm(peer, position)
         if settled:
@@ -285,8 +266,8 @@ class Router(Generic[C]):
     def _on_config_request(self, peer: ProcessId, message: ConfigRequest, now_s: float) -> None:
         lagging: tuple[ProcessId, ...] = ()
         if self._led and self.broadcast.is_backed(now_s):
-            # Confirmations go to the leader alone: one that is deposed and does
-            # not know it takes everybody for late.
+            # Only the current leader receives confirmations. A deposed one would see every process as
+            # lagging.
             lagging = self.laggards.overdue(now_s)
         config = self.mseq.config.encode() if message.wants_config else b""
         storages = sorted(member for member in self.mseq.config.members() if member.role == "storage")
@@ -305,7 +286,7 @@ class Router(Generic[C]):
 
     @property
     def _credit(self) -> int:
-        """What a sender may have on its way now, in bytes."""
+        """The number of unstable bytes that a sender may currently have in flight."""
         held = self.window.n_bytes + self.proposer.n_bytes + sum(self.proposer.open_bytes)
         return self.limits.credit(held, len(self._sessions))
 
@@ -319,12 +300,12 @@ class Router(Generic[C]):
         self._out.send.append((peer, Welcome(ballot, self._led, leader, learned, self._credit)))
 
     def _expel(self, peer: ProcessId) -> None:
-        """Tell a process that it is no member; how far it came may be forgotten."""
+        """Notify a process that it is not a member. Its departure record may have been evicted."""
         departure = self.mseq.departed.get(peer) or Departure(self.mseq.position, 0)
         self._out.send.append((peer, Expelled(departure.position, departure.learned)))
 
     def _taken(self, sender: ProcessId) -> int:
-        """Give the number up to which we have, or the order has, a sender's messages."""
+        """Return a sender's last number that is queued, proposed or learned."""
         return max(self.proposer.taken(sender), self.mseq.learned_of(sender))
 
     def _on_route(self, peer: ProcessId, submission: Submission) -> None:
@@ -338,7 +319,7 @@ class Router(Generic[C]):
         self._acknowledge(peer, submission.acknowledged)
         n_known = self._taken(peer) + 1 - submission.first
         if n_known == 0 and submission.first == 1 and self._was_told(peer):
-            # Its join is not what it takes itself for: it was taken, and is forgotten.
+            # Not a new join: the sender was a member before, and its departure record has been evicted.
             if self._is_forgotten(peer):
                 self._expel(peer)
                 return
@@ -356,12 +337,12 @@ class Router(Generic[C]):
                 self._out.reset.append(peer)
 
     def _was_told(self, peer: ProcessId) -> bool:
-        """Whether a process states that it was told of a position, as only members are."""
+        """Return whether a process has received a log position, which shows that it is or was a member."""
         outbox = self.window.outboxes.get(peer)
         return outbox is not None and outbox.previous >= 0
 
     def _is_forgotten(self, peer: ProcessId) -> bool:
-        """Whether a process that was a member once is none any more; where it left is forgotten too."""
+        """Return whether a process is certainly not a member, even without a departure record."""
         return self.proposer.is_caught_up and not self.mseq.config.is_member(peer)
 
     def _acknowledge(self, sender: ProcessId, acknowledged: int) -> None:
@@ -372,7 +353,7 @@ class Router(Generic[C]):
     # Learning.
 
     def _take_news(self, now_s: float) -> None:
-        """Carry out what the broadcast has to tell."""
+        """Flush the broadcast and apply its output."""
         result = self.broadcast.flush(now_s)
         self._has_news = not self._may_be_quiet
         self._broadcast_wake_at_s = result.wake_at_s
@@ -405,36 +386,36 @@ class Router(Generic[C]):
 
     def _answer_skipped(self, learned: Learned[C]) -> None:
         for sender in sorted(learned.gaps):
-            # What follows the hole, proposed or waiting, is void too: start afresh.
+            # Everything queued or proposed after the gap will be skipped too, so the sender must resend.
             self.proposer.forget(sender)
             if self._led and sender in self._sessions:
                 self._welcome(sender)
         for sender in sorted((learned.void - learned.gaps) | learned.suspected):
-            # If not even its join had effect, saying it again would not help.
+            # Resending cannot help a process that was suspected or whose join failed.
             if sender in self._sessions and (self._led or sender in self.mseq.departed):
                 self._expel(sender)
 
     def _install(self, instance: int, snapshot: RouterSnapshot) -> None:
         self.record.install(instance, snapshot)
-        # A snapshot asked for before this router was elected may arrive after: its
-        # leadership is over, or begins once more.
+        # A snapshot requested before this router's election can arrive after it. The leader state must then
+        # be rebuilt.
         self._is_over = self._is_over or self._led
         self._led_ballot = None
 
-    # A turn's end.
+    # Output.
 
     def flush(self, now_s: float) -> Output:
-        """Learn, take or give up leadership, propose, forward, answer."""
+        """End the turn: learn, update the leadership, propose, deliver and report outcomes."""
         broadcast, reads = self.broadcast, self.reads
         if self._is_leaderless and broadcast.leader is None:
             self.fellows.look_around(now_s)
         if self.fellows.due_s:
             self._out.connect += self.fellows.due(now_s)
-        # Reads come with messages only: what a turn does with them leaves none where there were none.
+        # Reads arrive only in messages, so none can appear during the rest of this method.
         is_reading = not reads.is_idle
         proof = max(reads.proof, self.leases.proof)
         if proof and broadcast.answered_round == broadcast.round < proof:
-            # One round at a time: what comes meanwhile shares the next.
+            # One round runs at a time. Reads and lease requests that arrive meanwhile share the next.
             broadcast.begin_round(now_s)
             self._has_news = True
         wake_at_s = self._broadcast_wake_at_s
@@ -446,7 +427,7 @@ class Router(Generic[C]):
         if self._lacking or (led and not self._led):
             is_behind = not self._catch_up()
             gives = not is_behind and self._provide_snapshots()
-            # One that has not made up for what it did not route leads the broadcast only.
+            # The consensus leader does not act as the E-Cast leader until its backlog is routed.
             led = led and not is_behind
         led_ballot = broadcast.ballot if led else None
         if self._is_over or (led_ballot is not self._led_ballot and led_ballot != self._led_ballot):
@@ -474,7 +455,7 @@ class Router(Generic[C]):
             wake_at_s = earliest(
                 wake_at_s,
                 reads.wake_at_s,
-                # A leader looks with every pulse.
+                # A leader updates `presence` with every pulse.
                 None if led else self.presence.wake_at_s,
                 self.fellows.wake_at_s,
             )
@@ -485,7 +466,7 @@ class Router(Generic[C]):
         return out
 
     def _serve(self, now_s: float) -> None:
-        """Do what is for the leader to do."""
+        """Send the leader's deliveries, heartbeats and stability notices."""
         self._is_leaderless = False
         if self.record.due:
             self._forward()
@@ -495,24 +476,24 @@ class Router(Generic[C]):
             self._answer_stable()
 
     def _stand_by(self, now_s: float) -> None:
-        """Do what is for the others to do."""
+        """Track the leader's presence, as a follower."""
         leader = self.broadcast.leader
         self._is_leaderless = leader is None
         is_present = leader is not None and leader != self.me
         if not is_present or not self.presence.is_certain:
             self._tell_presence(is_present, now_s)
-        # A follower's window may lag; only a leader answers, and only a leader sends.
+        # Only the leader delivers and reports; a follower's window may be out of date.
         self.record.settled.clear()
         self.record.due.clear()
 
     def _catch_up(self) -> bool:
-        """Make up for some of what this router did not route while it followed; True if for all."""
+        """Route one slice of the backlog; return whether it is now empty."""
         if not self.record.is_routed:
             self.record.route_slice()
         return self.record.is_routed
 
     def _provide_snapshots(self) -> bool:
-        """Give the others what they lack; True if any lacked anything."""
+        """Send the requested snapshots; return whether there were any."""
         lacking, self._lacking = self._lacking, {}
         for peer in lacking:
             self.broadcast.provide_snapshot(peer, self.broadcast.learned, self.record.snapshot())
@@ -530,20 +511,19 @@ class Router(Generic[C]):
         self.reads.change_leadership()
         self.leases.clear()
         for peer in self._sessions:
-            # Under a new leadership nothing is sent before the destination has
-            # stated how far it is: another leader may have served it meanwhile.
+            # Deliver nothing until the destination reports its position, since another leader may have served
+            # it.
             if peer in self.window.outboxes:
                 self.window.outboxes[peer].close()
             self._welcome(peer)
             self.record.settled[peer] = None
 
     def _inject(self, now_s: float) -> None:
-        """Route the snapshot reads that may run at the position reached."""
         self.reads.inject(self.mseq, self.window.outboxes, proven=self._proven, now_s=now_s)
         self.record.due.update(dict.fromkeys(self.reads.waiting))
 
     def _forward(self) -> None:
-        """Send each open session what it lacks, in order and within its credit."""
+        """Send the pending deliveries and reads of each destination, in order and within its credit."""
         ballot, credit_bytes = self.broadcast.ballot, self.limits.credit_bytes
         outboxes, send, reads = self.window.outboxes, self._out.send, self.reads
         waiting = reads.waiting
@@ -565,7 +545,7 @@ class Router(Generic[C]):
                 send.append((peer, message))
                 outbox.sent(entry)
                 if has_reads:
-                    # Those that lie before the next instance for it.
+                    # The reads that precede its next instance.
                     send += [(peer, read) for read in reads.due(peer, outbox, ballot)]
 
     def _pulse(self, now_s: float) -> None:
@@ -583,7 +563,7 @@ class Router(Generic[C]):
                 self._expel(peer)
                 outbox.close()
                 continue
-            # Only who is or was a member is ever told of a position.
+            # Only current and former members may receive a position; `_has_position` relies on this.
             idle = self.mseq.position if self.mseq.config.is_member(peer) else NO_POSITION
             self._out.send.append((peer, Pulse(ballot, outbox.previous if outbox.entries else idle, credit)))
         self._forget_strangers()
@@ -591,7 +571,7 @@ class Router(Generic[C]):
         self._out.send.extend((router, notice) for router in self.broadcast.peers)
 
     def _forget_strangers(self) -> None:
-        """Keep nothing of processes that are no members and have no session."""
+        """Discard the window's state for forgotten senders and disconnected non-members."""
         senders = self.mseq.learned.keys() | self.mseq.departed.keys()
         self.window.keep(senders, lambda p: p in self._sessions or self.mseq.config.is_member(p))
 

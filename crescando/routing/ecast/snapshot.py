@@ -1,8 +1,7 @@
-"""A router's state as a message, for a router that is too far behind the others.
+"""Serialise a router's state for a router that is too far behind to catch up from the log.
 
-Holds the configs in use, the learned watermarks and the unstable window; the
-deliveries of the window are computed anew at the receiver, since routing is a
-function of a run and its Config.
+A snapshot holds the Configs in use, each sender's last appended number, and the unstable instances. The
+receiver recomputes their deliveries, because routing is deterministic.
 """
 
 from __future__ import annotations
@@ -22,11 +21,10 @@ C = TypeVar("C", bound=Config)
 
 
 class RunState(msgspec.Struct, frozen=True, array_like=True):
-    """A run of the window; indexes its entry's submissions and the snapshot's configs.
+    """A serialised `MessageRun`; `submission` and `config` index the entry's and the snapshot's tuples.
 
-    `refusal` is the reason for which a configuration message was refused, or
-    empty. It cannot be computed anew from `destset`: a plug-in may also have
-    failed in `apply`.
+    `refusal` is the reason why a configuration message was refused, or empty. It cannot be recomputed with
+    `destset`, because a plug-in may have failed in `apply`.
     """
 
     base: int
@@ -38,7 +36,7 @@ class RunState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class EntryState(msgspec.Struct, frozen=True, array_like=True):
-    """An unstable instance and the destinations it still awaits."""
+    """An unstable instance and the state of its confirmations."""
 
     instance: int
     submissions: tuple[Submission, ...]
@@ -48,7 +46,7 @@ class EntryState(msgspec.Struct, frozen=True, array_like=True):
 
 
 class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-snapshot"):
-    """The m-seq's state and the send window of one router."""
+    """The serialised `MSeq` and `SendWindow` of a router. The current Config is ``configs[0]``."""
 
     configs: tuple[bytes, ...]
     position: int
@@ -61,13 +59,12 @@ class RouterSnapshot(msgspec.Struct, frozen=True, array_like=True, tag="router-s
 
 
 def take_snapshot(mseq: MSeq[C], window: Window[C]) -> RouterSnapshot:
-    """Give the state of a router as a value. The present config is the first of `configs`."""
     codes: dict[int, int] = {id(mseq.config): 0}
     configs = [mseq.config.encode()]
     entries = []
     for instance in sorted(window.entries):
         entry = window.entries[instance]
-        # Runs of one submission share it here and at the receiver, or it would weigh several times.
+        # Runs of one submission must share it after restoring too, or its size would be counted repeatedly.
         submissions = list({id(run.submission): run.submission for run in entry.runs}.values())
         indices = {id(submission): index for index, submission in enumerate(submissions)}
         runs = []
@@ -94,7 +91,7 @@ def take_snapshot(mseq: MSeq[C], window: Window[C]) -> RouterSnapshot:
 def restore(
     snapshot: RouterSnapshot, config_type: type[C], window: Window[C] | None = None
 ) -> tuple[MSeq[C], Window[C]]:
-    """Give the m-seq and window that `take_snapshot` saw; the latter in an empty `window`, if given."""
+    """Reverse `take_snapshot`. If `window` is given, it must be empty and is filled."""
     configs = [config_type.decode(data) for data in snapshot.configs]
     mseq: MSeq[C] = MSeq(
         config=configs[0],

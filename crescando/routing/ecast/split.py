@@ -1,9 +1,8 @@
-"""An instance by destination: who gets what, worked out only as far as somebody asks.
+"""Split routed messages into one `Delivery` per destination, using column operations.
 
-Rules of the file: messages are looked at as columns, never one by one. Every
-router needs to know *to whom* a learned instance goes, how far and how much;
-only a leader needs the very columns and payloads, so these are made when a
-destination is first sent them. What all destinations take whole is shared.
+The destinations, with their last positions and sizes, are computed eagerly for the send window. The
+deliveries themselves are built only when a leader sends them. Destinations that receive a whole run share its
+columns.
 """
 
 from __future__ import annotations
@@ -19,25 +18,21 @@ from crescando.types import ProcessId, Scope
 
 
 class Shares:
-    """The messages of one run, by destination.
+    """One run of a submission, split by destination. Refused messages have no destination.
 
     Parameters
     ----------
-    batch : Submission
     start : int
-        The first of the messages that `routes` is about.
-    routes : Routes
-        Of n messages; refused ones go nowhere.
-    positions : ndarray of int64, shape (n,)
+        The index in `batch` of the first message.
+    routes, positions : Routes, ndarray
+        The routes and log positions of the messages.
     joined : Config, optional
-        If the one message is its sender's join: the Config after it, which is the joiner's first.
+        If the run is a join, the Config after it, which is sent to the joining process.
 
     Attributes
     ----------
-    last : dict of ProcessId to int
-        Per destination, the position of its last message.
-    weights : dict of ProcessId to int
-        What its share weighs, as `Delivery.n_bytes`.
+    last, sizes : dict of ProcessId to int
+        For each destination, the position of its last message and its `Delivery.n_bytes`.
     """
 
     def __init__(
@@ -56,7 +51,7 @@ class Shares:
         self.weights: dict[ProcessId, int] = {}
         fixed, n = len(batch.shared) + HEADER_BYTES, len(positions)
         if len(routes.routes) == 1:
-            # All take the same way, as one message does and those of one partition do.
+            # Fast path: one route, as for a single message or a single partition.
             target = routes.routes[0]
             if not isinstance(target, Refusal) and n:
                 ends = batch.payload_offsets
@@ -80,22 +75,22 @@ class Shares:
                     self.weights[process] += weights[group]
 
     def _by_group(self) -> tuple[Sequence[int], Sequence[int]]:
-        """Give each group's last position (-1 if it has no message), and what its messages weigh."""
+        """Return each route's last position (-1 if it is unused) and the size of its messages."""
         n, n_groups = len(self._positions), len(self._routes.routes)
         ends = self._batch.payload_offsets[self._start : self._start + n + 1]
         group = self._routes.group
         last = np.full(n_groups, -1, np.int64)
-        # Of several values for one place the last one stays, and positions ascend.
+        # With repeated indices the last assignment wins, and positions ascend.
         last[group] = self._positions
         lengths = ends[1:] - ends[:-1]
         weights = np.bincount(group, lengths + HEADER_BYTES, n_groups).astype(np.int64)
         return last.tolist(), weights.tolist()
 
     def of(self, process: ProcessId) -> Delivery:
-        """Give a destination's share."""
+        """Return the delivery for one destination."""
         share = self._of(process)
         if self._joined is not None and process == self._batch.sender:
-            # Its weight beside the order's messages is not counted: a process joins once.
+            # The Config is not counted in `sizes`, since a process joins only once.
             return msgspec.structs.replace(share, config=self._joined.encode())
         return share
 
@@ -127,7 +122,7 @@ class Shares:
         return gather(self._batch, selected, code, scopes, positions)
 
     def _all(self, scope: Scope) -> Delivery:
-        """Give all messages under one scope; whatever that is, the columns are the same."""
+        """Return the whole run with one scope, sharing the columns between calls."""
         whole = self._whole
         if whole is None:
             n = len(self._positions)
@@ -150,14 +145,9 @@ class Shares:
 
 
 class Deliveries(Mapping[ProcessId, tuple[Delivery, ...]]):
-    """Each destination's parts of one instance, made when they are asked for: once, as a rule.
+    """The deliveries of one instance by destination, built on each access (normally once).
 
-    Parameters
-    ----------
-    shares : sequence of Shares
-        Of all runs of the instance, ascending.
-    destinations : collection of ProcessId
-        Of any of them.
+    `splits` holds the instance's runs in log order.
     """
 
     def __init__(self, shares: Sequence[Shares], destinations: Collection[ProcessId]) -> None:
@@ -178,16 +168,6 @@ class Deliveries(Mapping[ProcessId, tuple[Delivery, ...]]):
 def split(
     batch: Submission, start: int, routes: Routes, positions: I64
 ) -> Iterable[tuple[ProcessId, Delivery]]:
-    """Give each destination's part of some messages of a submission.
-
-    Parameters
-    ----------
-    batch : Submission
-    start : int
-        The first of the messages that `routes` is about.
-    routes : Routes
-        Of n messages; refused ones go nowhere.
-    positions : ndarray of int64, shape (n,)
-    """
+    """Return each destination's delivery of the messages from `start` on; see `RunSplit`."""
     shares = Shares(batch, start, routes, positions)
     return ((process, shares.of(process)) for process in shares.last)

@@ -1,12 +1,16 @@
-"""The send window: learned instances, who must still confirm them, and what became of them.
+"""The send window: routed instances that are waiting for their destinations' confirmations.
 
-Rules of the file: an entry is one instance, never one message. A destination's
-later suspicion shrinks only the set of awaited confirmations, never a destset
-or a scope. An instance leaves when nobody is awaited; numbers become stable per
-sender in order, when the destinations of that sender's messages have confirmed,
-so a slow destination delays only senders that address it.
+A message is *stable* once each destination has confirmed it or been declared failed (*suspected*). It is
+*lost* if, by then, no replica has confirmed one of its key ranges.
 
-Sources: RB13 Alg. 2 lines 11–12 and 17–27; EC11 §4.6 (quiescence).
+Sources: RB13 Alg. 2, lines 11–12 and 17–27; EC11 §4.6 (quiescence).
+
+Invariants:
+
+- An entry is a whole consensus instance, and leaves the window when no confirmation is awaited.
+- A later suspicion only removes a process from the awaited set; it never changes destinations or scopes.
+- Each sender's messages become stable in order, and depend only on their own destinations, so a slow
+  destination delays only the senders that address it.
 """
 
 from __future__ import annotations
@@ -31,32 +35,25 @@ C = TypeVar("C", bound=Config)
 
 @runtime_checkable
 class Placed(Protocol):
-    """A Config that knows which ring ranges a process holds.
+    """A Config that knows the key ranges of each process.
 
-    Without it every destination of a write is taken to hold all of it.
+    With other Configs, every destination of a write is assumed to hold all of its ranges.
     """
 
     def wanted(self, process: ProcessId) -> Scope:
-        """Give the ring ranges that `process` owns, or keeps the writes to since it is to own them.
+        """Return the key ranges that `process` owns or is receiving.
 
-        If a range's owners have failed before they confirmed, others have taken their places, and
-        whoever was to own it then does now: the last owner that lives is never declared failed.
+        A receiver's confirmation counts: if all owners of a range failed before confirming, it has taken
+        over, because the last live owner is never declared failed.
         """
         ...
 
 
 class Audience(msgspec.Struct, eq=False):
-    """The senders of one instance whose messages go to the same destinations.
+    """The senders in one instance whose messages have the same destinations.
 
-    What a sender is told does not wait for destinations of others that happen
-    to share its instance.
-
-    Attributes
-    ----------
-    destinations : frozenset of ProcessId
-    senders : list of ProcessId
-    is_complete : bool
-        Whether every destination has confirmed or is suspected.
+    Tracking them separately keeps a sender from waiting for other senders' destinations. `is_complete` is
+    true once each destination has confirmed or is suspected.
     """
 
     destinations: frozenset[ProcessId]
@@ -65,20 +62,16 @@ class Audience(msgspec.Struct, eq=False):
 
 
 class Entry(msgspec.Struct, Generic[C], eq=False):
-    """One learned instance in the send window.
+    """One instance in the send window.
 
     Attributes
     ----------
-    runs : list of Run
-    deliveries : mapping of ProcessId to tuple of Delivery
-    last : dict of ProcessId to int
-        Position of the last message for each destination.
+    last, sizes : dict of ProcessId to int
+        For each destination, the position of its last message and the size of its deliveries.
     awaited, confirmed : set of ProcessId
-    audiences : list of Audience
+        The destinations that must still confirm, and those that have. Suspected ones may be in neither.
     n_bytes, config_bytes : int
-        What it weighs, and its configuration messages alone.
-    weights : dict of ProcessId to int
-        What is sent to each destination weighs.
+        The size of the instance, and of its configuration messages alone.
     """
 
     instance: int
@@ -98,16 +91,15 @@ class Entry(msgspec.Struct, Generic[C], eq=False):
         return not self.awaited
 
     def restore(self, awaited: Set[ProcessId], confirmed: Set[ProcessId]) -> None:
-        """Take over how far the confirmations were."""
+        """Restore the confirmation state from a snapshot."""
         self.awaited, self.confirmed = set(awaited), set(confirmed)
         for audience in self.audiences:
             audience.is_complete = audience.destinations.isdisjoint(awaited)
 
     def lost(self, audience: Audience) -> list[tuple[ProcessId, int]]:
-        """Give the numbers of some senders of which some scope was confirmed by no process.
+        """Return the (sender, number) of each lost message of a complete group.
 
-        Only if a destination never confirmed can there be any. Configuration
-        messages are never lost: routers themselves apply them.
+        Configuration messages are never lost, because the routers apply them.
         """
         if audience.destinations <= self.confirmed:
             return []
@@ -121,7 +113,7 @@ class Entry(msgspec.Struct, Generic[C], eq=False):
                 if isinstance(target, Refusal):
                     continue
                 is_of_group = run.routes.group == group
-                # Messages of one group and kind share their fate: it is judged once, not once each.
+                # Messages with the same route and kind have the same outcome.
                 for kind in (MessageKind.READ, MessageKind.WRITE):
                     members = np.flatnonzero(is_of_group & (kinds == kind))
                     is_read = kind is MessageKind.READ
@@ -134,7 +126,7 @@ class Entry(msgspec.Struct, Generic[C], eq=False):
 def _is_covered(
     target: Mapping[ProcessId, Scope], confirmed: set[ProcessId], config: Config, *, is_read: bool
 ) -> bool:
-    """Say whether every scope was confirmed: a read's by its server, a write's by any owner."""
+    """Return whether every scope was confirmed: a read's by its destination, a write's by any owner."""
     if is_read:
         return all(process in confirmed for process, scope in target.items() if scope)
     if not any(process in confirmed for process in target):
@@ -147,7 +139,7 @@ def _is_covered(
 
 
 def _covers(held: Iterable[KeyRange], wanted: KeyRange) -> bool:
-    """Say whether the union of `held` contains `wanted`."""
+    """Return whether the union of `held` contains `wanted`."""
     reached = wanted.low
     for low, high in sorted(held):
         if low > reached:
@@ -159,16 +151,10 @@ def _covers(held: Iterable[KeyRange], wanted: KeyRange) -> bool:
 
 
 def entry_of(instance: int, runs: list[Run[C]], suspected: set[ProcessId]) -> Entry[C]:
-    """Split an instance by destination.
+    """Route the runs of an instance and return its window entry.
 
-    Parameters
-    ----------
-    instance : int
-    runs : list of Run
-        Ascending.
-    suspected : set of ProcessId
-        Everyone suspected up to the *end* of the instance: not awaited, though
-        still a destination of what was ordered before its suspicion.
+    The processes in `suspected` are not awaited, although they remain destinations of the messages that
+    precede their suspicion.
     """
     shares: list[Shares] = []
     addressed: dict[ProcessId, set[ProcessId]] = {}
@@ -182,7 +168,7 @@ def entry_of(instance: int, runs: list[Run[C]], suspected: set[ProcessId]) -> En
         shares.append(share)
         addressed.setdefault(submission.sender, set()).update(share.last)
         if submission is not weighed:
-            # The runs of one submission follow one another.
+            # The runs of one submission are adjacent, so this counts it once.
             weighed = submission
             n_bytes += submission.n_bytes
             config_bytes += submission.config_bytes
@@ -209,7 +195,7 @@ def entry_of(instance: int, runs: list[Run[C]], suspected: set[ProcessId]) -> En
 
 
 def _together(shares: Iterable[Shares]) -> tuple[dict[ProcessId, int], dict[ProcessId, int]]:
-    """Give the last positions and the weights of several runs, ascending, by destination."""
+    """Merge the last positions and sizes, by destination, of runs in log order."""
     last: dict[ProcessId, int] = {}
     weights: dict[ProcessId, int] = {}
     for share in shares:
@@ -221,22 +207,22 @@ def _together(shares: Iterable[Shares]) -> tuple[dict[ProcessId, int], dict[Proc
 
 @dataclass(slots=True)
 class Outbox(Generic[C]):
-    """What one destination has not confirmed yet, in order.
+    """The entries that one destination has not confirmed, in log order.
 
     Attributes
     ----------
-    process : ProcessId
-    entries : deque of Entry
     n_bytes : int
-        What these instances weigh, each whole: they are kept for this destination.
-    n_sent : int
-        How many of them were sent in the present session.
-    in_flight_bytes : int
-        What was sent of them weighs.
+        The full size of these instances, all of which is retained for this destination.
+    n_sent, in_flight_bytes : int
+        How many entries were sent on the current connection, and the size of their deliveries.
     previous : int
-        Position of the last message sent, or stated, in this session.
+        The last position sent on this connection, or reported by the destination.
     trimmed : int
-        Position of the last message for this destination that left the window.
+        The position of the last message for this destination that has left the window.
+    is_open : bool
+        Whether the destination has reported its position, so that sending may proceed.
+    is_starved : bool
+        Whether the destination has asked for deliveries beyond its credit.
     """
 
     process: ProcessId
@@ -250,7 +236,7 @@ class Outbox(Generic[C]):
     in_flight_bytes: int = 0
 
     def open(self, delivered: int) -> None:
-        """Begin to send, behind a position that the destination has delivered."""
+        """Start sending after the position that the destination has reached."""
         self.close()
         self.is_open, self.previous = True, delivered
         for entry in self.entries:
@@ -268,13 +254,13 @@ class Outbox(Generic[C]):
         self.in_flight_bytes += entry.weights[process]
 
     def close(self) -> None:
-        """Send nothing more until the destination resumes; the unconfirmed is unsent."""
+        """Stop sending until the destination resumes, and mark all entries as unsent."""
         self.is_open = False
         self.n_sent = 0
         self.in_flight_bytes = 0
 
     def remove(self, entry: Entry[C]) -> None:
-        """Drop an entry of a closed outbox; it is near the front, since old ones become stable first."""
+        """Drop an entry and close the outbox. Old entries become stable first, so the search is short."""
         self.entries.remove(entry)
         self.n_bytes -= entry.n_bytes
         self.close()
@@ -290,19 +276,18 @@ class Outbox(Generic[C]):
 
 
 class Window(Generic[C]):
-    """The send window W of RB13 Alg. 2, with its per-destination and per-sender views.
+    """The send window W of RB13 Alg. 2, indexed by destination and by sender.
 
-    Parameters
-    ----------
-    lag_bytes : int
-        Unconfirmed bytes above which a destination is slow.
+    Methods that return a set of processes return the senders that may have new outcomes.
 
     Attributes
     ----------
+    lost : dict of ProcessId to set of int
+        For each sender, the lost numbers that it has not acknowledged.
     n_bytes, config_bytes : int
-        What all unstable instances weigh, and their configuration messages alone.
+        The size of all unstable instances, and of their configuration messages alone.
     slow : set of ProcessId
-        Destinations with a backlog over `lag_bytes`.
+        The destinations with more than `lag_bytes` unconfirmed.
     """
 
     def __init__(self, lag_bytes: int = 64 << 20) -> None:
@@ -316,14 +301,14 @@ class Window(Generic[C]):
         self._pending: dict[ProcessId, deque[tuple[int, Audience]]] = {}
 
     def outbox(self, process: ProcessId) -> Outbox[C]:
-        """Give the outbox of a destination."""
+        """Return a destination's outbox, creating it if necessary."""
         found = self.outboxes.get(process)
         if found is None:
             found = self.outboxes[process] = Outbox(process)
         return found
 
     def add(self, entry: Entry[C]) -> set[ProcessId]:
-        """Take a learned instance in; gives the senders whose numbers became stable."""
+        """Add a routed instance to the window and to its destinations' outboxes."""
         n_bytes, awaited, outboxes = entry.n_bytes, entry.awaited, self.outboxes
         self.entries[entry.instance] = entry
         self.n_bytes += n_bytes
@@ -357,7 +342,7 @@ class Window(Generic[C]):
         return touched
 
     def confirm(self, process: ProcessId, upto: int) -> set[ProcessId]:
-        """Count a destination's confirmation of everything up to a position."""
+        """Record a destination's confirmation of everything up to a position."""
         outbox = self.outboxes.get(process)
         touched: set[ProcessId] = set()
         if outbox is None:
@@ -372,7 +357,7 @@ class Window(Generic[C]):
         return touched
 
     def _release(self, entry: Entry[C], process: ProcessId, touched: set[ProcessId]) -> None:
-        """Await nothing of a process for an entry any more; adds the senders that wait for nobody now."""
+        """Stop awaiting a process for one entry, and add the senders of completed groups to `settled`."""
         awaited = entry.awaited
         awaited.discard(process)
         for audience in entry.audiences:
@@ -386,7 +371,7 @@ class Window(Generic[C]):
             self.slow.discard(outbox.process)
 
     def suspect(self, process: ProcessId) -> set[ProcessId]:
-        """Await nothing of a process any more."""
+        """Stop awaiting a process that was declared failed."""
         outbox = self.outboxes.pop(process, None)
         self.slow.discard(process)
         touched: set[ProcessId] = set()
@@ -395,7 +380,7 @@ class Window(Generic[C]):
         return touched
 
     def await_members(self, is_member: Callable[[ProcessId], bool]) -> set[ProcessId]:
-        """Await nothing of who is no member any more; gives the senders that wait for nobody now."""
+        """Stop awaiting all destinations that are no longer members."""
         gone = [p for p, outbox in self.outboxes.items() if outbox.entries and not is_member(p)]
         return set[ProcessId]().union(*map(self.suspect, gone))
 
@@ -406,7 +391,7 @@ class Window(Generic[C]):
         unstable: Set[int] = frozenset(),
         trimmed: Iterable[tuple[ProcessId, int]] = (),
     ) -> set[ProcessId]:
-        """Trim what a leader says is stable: every instance up to `upto` but the `unstable` ones."""
+        """Apply the leader's notice on a follower: drop the instances up to `upto`, except `unstable`."""
         for sender, number in lost:
             self.lost.setdefault(sender, set()).add(number)
         touched: set[ProcessId] = set()
@@ -430,7 +415,7 @@ class Window(Generic[C]):
         return self._advance(audience)
 
     def _advance(self, audience: Audience) -> Iterable[ProcessId]:
-        """Let the senders of a complete audience get on, as far as nothing earlier of theirs waits."""
+        """Mark a group complete, and advance each sender's watermark over its leading complete runs."""
         audience.is_complete = True
         for sender in audience.senders:
             pending = self._pending.get(sender)
@@ -452,22 +437,16 @@ class Window(Generic[C]):
 
     @property
     def n_pending(self) -> int:
-        """How many runs are not stable, counted per sender; 0 when all is at rest."""
+        """The number of unstable runs; 0 when the window is quiescent."""
         return sum(map(len, self._pending.values()))
 
     def stable_of(self, sender: ProcessId, learned: int) -> int:
-        """Give the number up to which everything of a sender is decided upon.
-
-        Parameters
-        ----------
-        learned : int
-            The sender's learned watermark: stable if nothing is pending.
-        """
+        """Return the number up to which a sender's outcomes are final; `learned` if none is pending."""
         pending = self._pending.get(sender)
         return pending[0][0] - 1 if pending else learned
 
     def keep(self, senders: Set[ProcessId], is_there: Callable[[ProcessId], bool]) -> None:
-        """Forget the lost numbers of all but some senders, and the empty outboxes of who is not there."""
+        """Discard the lost numbers of all other senders, and the empty outboxes of absent processes."""
         for sender in [known for known in self.lost if known not in senders]:
             del self.lost[sender]
         for process, outbox in list(self.outboxes.items()):
@@ -475,13 +454,13 @@ class Window(Generic[C]):
                 del self.outboxes[process]
 
     def take_acknowledged(self, submissions: Iterable[Submission]) -> None:
-        """Forget what senders say in learned messages that they have been told."""
+        """Discard the lost numbers that learned submissions acknowledge."""
         if self.lost:
             for submission in submissions:
                 self.forget_lost(submission.sender, submission.acknowledged)
 
     def forget_lost(self, sender: ProcessId, acknowledged: int) -> None:
-        """Forget lost numbers that the sender has been told."""
+        """Discard a sender's lost numbers up to `acknowledged`."""
         known = self.lost.get(sender)
         if known is not None:
             known.difference_update([number for number in known if number <= acknowledged])

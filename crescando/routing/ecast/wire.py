@@ -1,4 +1,7 @@
-"""The wire declarations of E-Cast. Frequent messages travel in a packed form with the same tag."""
+"""The wire declarations of E-Cast: which roles may exchange each message, and how its sender is checked.
+
+Messages that contain batches are serialised in a packed form with the same tag; see `routing.packed`.
+"""
 
 from __future__ import annotations
 

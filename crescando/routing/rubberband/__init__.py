@@ -1,4 +1,8 @@
-"""Rubberband: an elastic ring with successor replication.
+"""Rubberband, the default routing Config: an elastic ring with successor replication (RB13 §6).
+
+Each row has a position on a ring of 64-bit integers. The positions of the storage processes divide the ring
+into *key ranges*, each stored by f consecutive processes, its *owners*. A *change* moves ranges between
+processes while the store keeps running.
 
 Entry point: `config.Rubberband`.
 Reading order: ring, messages, config, cover, changes, planner, zones.

@@ -1,27 +1,24 @@
-"""Which configuration messages may take effect: who may send what, and when.
+"""Decide whether a configuration message may take effect under Rubberband.
 
-=====================  ====================================================
-message                may be sent by
-=====================  ====================================================
-read, write            clients
-join                   a process that is no member, for itself, as number 1
-leave                  any member for itself, if it holds no ring position and has no part in a change
-suspect, trust         supers, about another member
-create, drop, alter    clients and supers
-reconfigure            clients with the right to administer (a router that
-                       finds it lacking puts a `Denied` in its place) and
-                       supers, planned for the present layout; a storage
-                       process, to give up its own position
-ready                  the receiver of a copy under way
-drop                   such clients, supers, and who sends or receives in a change
-steps of loads         clients; that a lease is over supers, that a load is here storage processes
-sync, headroom, votes  storage processes
-pin, follow            clients, of tables that exist
-=====================  ====================================================
+=====================  ===========================================================================
+message                permitted senders
+=====================  ===========================================================================
+join                   A non-member, for itself, as its first message.
+leave                  A member, for itself, if it has no ring position and no part in a change.
+suspect, trust         Supervisors, about another member.
+create, drop, alter    Clients and supervisors.
+reconfigure            Administrators' clients and supervisors; a storage process only to give up
+                       its own position. It must be planned for the current layout.
+ready                  The receiver of the range transfer.
+drop change            Administrators' clients, supervisors and the change's participants.
+load messages          Clients; supervisors for expiry, and storage processes for receipts.
+sync, headroom, votes  Storage processes.
+pin, follow            Clients, for existing tables.
+=====================  ===========================================================================
 
-Anything else is refused. Messages of processes that are no members are void:
-they have no destinations and no effect. (Data messages are checked where they
-are routed, since a run of them is checked at once.)
+Anything else from a member is refused. Messages from non-members are *void*: they have no destinations and no
+effect. The administrator's right is checked earlier, by the router, which replaces an unauthorised message
+with `Denied`. Reads and writes, which only clients may send, are checked in `config`.
 """
 
 from __future__ import annotations
@@ -57,13 +54,7 @@ def admitted(
     layout: MessageId | None,
     loads: Loads,
 ) -> ConfigMessage | None:
-    """Decode a configuration message that may take effect; None if it is void.
-
-    Raises
-    ------
-    Refusal
-        If the message must not take effect.
-    """
+    """Decode and validate a configuration message. Return None if it is void, or raise `Refusal`."""
     sender = message.sender
     is_member = sender in membership
     try:

@@ -1,4 +1,4 @@
-"""How the ring is evened out by load: what to weigh, and which move is worth it (RB13 §6.4, rebalance)."""
+"""Choose ring moves that even out the row counts, for the supervisor's automatic balancing (RB13 §6.4)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from crescando.routing.rubberband.placement import Weights, cut, lightening, loa
 from crescando.types import KeyRange, ProcessId
 
 PARTS = 16
-"""Parts in which each arc is weighed."""
+"""Number of sub-ranges of each key range whose rows are counted."""
 
 
 class RingBalancer:
-    """What supers ask of the ring, to even it out."""
+    """The supervisor's `Balancer` for a Rubberband ring."""
 
     def ranges(self, config: Rubberband, /) -> Mapping[ProcessId, tuple[KeyRange, ...]]:
-        """Give which parts of which arc to ask of whom; nothing while the ring is not whole, or changes."""
+        """Return the sub-ranges that each primary owner should count; none during a change or a failure."""
         if config.changes or config.pending or config.failed:
             return {}
         asked: dict[ProcessId, list[KeyRange]] = {}
@@ -28,7 +28,7 @@ class RingBalancer:
         return {process: tuple(parts) for process, parts in asked.items()}
 
     def layout(self, config: Rubberband, /) -> MessageId | None:
-        """Give what says whether the weights still mean what they meant."""
+        """Return the layout's version. Counts taken under another version are stale."""
         return config.layout
 
     def move(
@@ -40,7 +40,11 @@ class RingBalancer:
         gain: float,
         rows_min: int,
     ) -> Reconfigure | None:
-        """Give the move that evens out the ring, if there is one that is worth it."""
+        """Return the best move, given the (rows, bytes) of each sub-range, or None.
+
+        The fullest process must hold at least `rows_min` rows, and the move must reduce the maximum by the
+        fraction `gain`.
+        """
         known = Weights.of(weights)
         if config.changes or max(loads(config.ring, known).values()) < max(1, rows_min):
             return None

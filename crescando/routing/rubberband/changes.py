@@ -1,14 +1,15 @@
-"""Changes of the keyspace under way: what was ordered, and what is still to be copied (RB13 §6.4).
+"""Begin, complete and drop ring changes, which move key ranges between storage processes (RB13 §6.4).
 
-Rules of the file: a change is ordered twice. At its first position p it begins:
-from there on its receivers are sent the writes of the ranges they are to hold,
-and its senders copy these as of p. Each receiver says in the order that a copy
-has arrived; with the last one, at q, the ring of the change becomes the ring,
-and who owns a range no more gives it up. Between p and q reads, reports and
-ownership are those of the ring before, so that whatever goes wrong changes
-nothing: a change is *dropped*, and all behind it, as soon as one who still has
-to send or who receives is out or answers no more, or somebody concerned says so.
-Changes are queued: each builds on the ring that the one before it will give.
+A change begins at the log position of its `Reconfigure` message. Senders copy their ranges as of that
+position, and receivers also get the later writes. Each receiver logs `Ready` when a transfer is complete. At
+the last one, the new ring takes effect and former owners give up their ranges.
+
+Invariants:
+
+- Until a change completes, reads, results and ownership follow the old ring, so dropping it is harmless.
+- Changes are queued, and each builds on the ring that the previous one produces.
+- A change and all later ones are dropped on request, or when a receiver or an unfinished sender fails or
+  stops responding.
 """
 
 from __future__ import annotations
@@ -38,20 +39,19 @@ from crescando.types import ProcessId
 
 
 class Change(msgspec.Struct, frozen=True, array_like=True):
-    """A transformation that has begun and not ended.
+    """A ring change in progress.
 
     Attributes
     ----------
     id : MessageId
         The message that began it.
-    transformation : Transformation
     copies : tuple of Copy
+        Its range transfers.
     ready : tuple of int
-        Indices of the copies that have arrived, ascending.
+        The indices of the completed transfers, ascending.
     cuts : tuple of int
-        Where arcs begin on the ring as it was when this began and on those that the changes until
-        this one give, ascending. What is to be copied begins and ends there, so arcs do as well while
-        it lasts, also when an identifier has gone.
+        The range boundaries of all rings from the one at its start to the one that it produces, ascending.
+        Transfers are aligned with them, so they remain in force while the change lasts.
     """
 
     id: MessageId
@@ -62,11 +62,10 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether everything has arrived."""
         return len(self.ready) == len(self.copies)
 
     def parties(self) -> frozenset[ProcessId]:
-        """Give the processes without which it cannot end: all receivers, and who still has to send."""
+        """Return the processes that it depends on: all receivers, and the senders of unfinished transfers."""
         return frozenset(
             process
             for index, copy in enumerate(self.copies)
@@ -74,29 +73,23 @@ class Change(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def readied(self, copy: int) -> Change:
-        """Give the change with one more copy arrived."""
+        """Return the change with one more transfer marked as complete."""
         return msgspec.structs.replace(self, ready=tuple(sorted({*self.ready, copy})))
 
 
 Changes = tuple[Change, ...]
-"""In the order in which they end."""
+"""The queue of changes, in order of completion."""
 
 
 def target_of(ring: Ring, changes: Changes) -> Ring:
-    """Give the ring after all changes."""
+    """Return the ring after all changes."""
     for change in changes:
         ring = transformed(ring, change.transformation)
     return ring
 
 
 def place_of(changes: Changes, wanted: MessageId) -> int:
-    """Give the index of a change.
-
-    Raises
-    ------
-    Refusal
-        If it is not under way.
-    """
+    """Return the index of a change in the queue, or raise `Refusal`."""
     for index, change in enumerate(changes):
         if change.id == wanted:
             return index
@@ -106,14 +99,10 @@ def place_of(changes: Changes, wanted: MessageId) -> int:
 
 
 def begun(body: Reconfigure, at: MessageId, ring: Ring, changes: Changes, membership: Membership) -> Changes:
-    """Give the changes with one more at their end.
+    """Validate a new change and return the queue with it appended.
 
-    Raises
-    ------
-    Refusal
-        If there is no such ring, the processes cannot take part, the copies are not
-        exactly what the receivers need from processes that hold it, or fewer copies
-        of some range would live than without the change, and it is not forced.
+    Raises `Refusal` if the resulting ring is invalid, a process cannot take part, the transfers are not
+    exactly what the receivers need, or a range would lose live replicas without ``force``.
     """
     target = target_of(ring, changes)
     try:
@@ -175,14 +164,14 @@ def _check_copies(
 def _check_lives(
     transformation: Transformation, difference: Difference, storages: frozenset[ProcessId]
 ) -> None:
-    """See that of no range fewer copies live afterwards, unless that is wished for."""
+    """Refuse a change that reduces the live replicas of any range, unless it is forced."""
     mend = "replace the failed processes first"
     if isinstance(transformation, Contract):
         if transformation.force:
             return
         mend += ", or force it"
     if storages.issuperset({*difference.before.processes, *difference.after.processes}):
-        # All copies live that there are, and are as many as before.
+        # No process has failed, so no range is assigned to a failed owner.
         return
     before = [difference.held(each) for each in difference.before.processes if each in storages]
     after = [difference.to_hold(each) for each in difference.after.processes if each in storages]
@@ -197,7 +186,7 @@ def _check_lives(
 
 
 def unowned(ring: Ring, membership: Membership) -> str | None:
-    """Name a range of which no owner lives; None if there is none."""
+    """Describe a range that has no live owner, or return None."""
     for arc, (low, high) in enumerate(ring.arcs):
         if membership.storages.isdisjoint(ring.owners(arc)):
             return f"ring range [{low}, {high}]"
@@ -205,20 +194,19 @@ def unowned(ring: Ring, membership: Membership) -> str | None:
 
 
 class Settled(NamedTuple):
-    """What is left when every consequence of a message has been drawn."""
+    """The state after all consequences of a message have been applied."""
 
     ring: Ring
     changes: Changes
     membership: Membership
     is_new_layout: bool
-    """Whether a change was dropped, or one who held a position is out."""
+    """Whether a change was dropped or a ring member was expelled."""
 
 
 def settled(ring: Ring, changes: Changes, membership: Membership) -> Settled:
-    """Let suspicions that are due take effect, drop changes that cannot end, and end those that can.
+    """Expel convicted processes, drop the changes that cannot complete, and apply the completed ones.
 
-    A process is kept from suspicion while it is the last of its range that lives;
-    when a change has ended another one may be the last, so all is looked at anew.
+    This repeats, because a completed change can alter which processes are exempt as last replicas.
     """
     is_new_layout = False
     while True:
@@ -233,12 +221,12 @@ def settled(ring: Ring, changes: Changes, membership: Membership) -> Settled:
         if unowned(after, membership) is None:
             ring, changes = after, changes[1:]
         else:
-            # All who were to keep a range have died since; who was to give it up may live.
+            # All new owners of some range have failed, but an old owner may be alive, so keep the old ring.
             changes, is_new_layout = (), True
 
 
 def _kept(changes: Changes, membership: Membership) -> Changes:
-    """Give the changes before the first one of which a party is out, or answers no more."""
+    """Return the changes before the first one with a failed or unresponsive participant."""
     able = membership.storages.difference(membership.convicted())
     for index, change in enumerate(changes):
         if not change.parties() <= able:
@@ -247,6 +235,6 @@ def _kept(changes: Changes, membership: Membership) -> Changes:
 
 
 def receivers(changes: Changes) -> Iterator[Copy]:
-    """Give every copy whose receiver is sent the writes of its range already."""
+    """Yield the transfers of all changes. Their receivers already get the writes to those ranges."""
     for change in changes:
         yield from change.copies

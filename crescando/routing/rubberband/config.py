@@ -1,10 +1,13 @@
-"""The Rubberband configuration: members, ring, votes and catalog as one value.
+"""The Rubberband Config: members, ring, votes and catalog as one immutable value.
 
-Rules of the file: a `Rubberband` never changes; `apply` gives the next one, and
-every decision is a function of the value and one message at its prefix (RB13
-§6.3, Alg. 3). What a value remembers beside its fields (its routing tables, its
-encoding) follows from them and is no part of it. Iteration over sets is always
-sorted, since their order differs between processes.
+Routers call `destset` to find a message's destinations and `apply` to get the next Config (RB13 §6.3, Alg.
+3). `cover` routes reads and writes, and `admission` validates configuration messages.
+
+Invariants:
+
+- Every result depends only on the Config and one message.
+- The cached routing tables and encoding are derived from the fields, and do not affect equality.
+- Sets are sorted wherever order matters, because their iteration order differs between processes.
 """
 
 from __future__ import annotations
@@ -66,7 +69,7 @@ from crescando.types import FULL_RING, KeyRange, LoadId, MessageKind, ProcessId,
 
 
 class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6"):
-    """The canonical form of a configuration: sets as sorted tuples."""
+    """The canonical encoding of a Config, with sets as sorted tuples."""
 
     clients: tuple[ProcessId, ...]
     storages: tuple[ProcessId, ...]
@@ -87,14 +90,14 @@ class _Encoded(msgspec.Struct, frozen=True, array_like=True, tag="rubberband/6")
     zones: tuple[KeyRange, ...] = (FULL_RING,)
 
 
-# An enumeration's member costs ten times a name of the module.
+# A module global is ten times faster to look up than an enum member.
 _CONFIG, _READ = MessageKind.CONFIG, MessageKind.READ
 _ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 _DECODER = msgspec.msgpack.Decoder(_Encoded)
 
 
 class _Memo:
-    """What a configuration has worked out about itself so far."""
+    """The lazily computed values of one Config."""
 
     __slots__ = ("cover", "encoded")
 
@@ -105,31 +108,26 @@ class _Memo:
 
 @dataclass(frozen=True, slots=True)
 class Rubberband:
-    """A routing configuration with successor replication on a ring (RB13 §6).
+    """A routing Config with successor replication on a ring (RB13 §6). Implements `StoreConfig`.
 
-    Parameters
+    `found` or `genesis` creates the first one; all others come from `apply` and `decode`.
+
+    Attributes
     ----------
-    ring : Ring
-    membership : Membership
-    catalog : Catalog
     layout : MessageId or None
-        The message that last changed who serves which range, or is to; None from genesis.
-    changes : tuple of Change
-        The changes of the keyspace under way, in the order in which they end.
+        The layout's version: the last message that began or dropped a change, or expelled a ring member.
+    changes : tuple of RingChange
+        The ring changes in progress, in order of completion.
     loads : Loads
-        The atomic loads under way, and what jobs have committed.
+        The open bulk loads and committed jobs.
     headroom : Headroom
         The storage processes that are short of memory.
     retired : tuple of str
-        The storage and super nodes that left on purpose and have not rejoined, sorted.
+        The storage and supervisor nodes that left on request and have not rejoined, sorted.
     placement : Plugin or None
         The rule that the ring and every queued change satisfy.
     labels : tuple of (ProcessId, labels)
         The labelled storage processes that are members or hold a ring position, sorted.
-
-    Notes
-    -----
-    `found` or `genesis` makes the first one; all others come from `apply` and `decode`.
     """
 
     ring: Ring
@@ -168,27 +166,15 @@ class Rubberband:
         labels: Mapping[str, Mapping[str, str]] | None = None,
         placement: Plugin | None = None,
     ) -> Self:
-        """Give the configuration a cluster begins with.
+        """Return the first Config of a cluster.
 
-        Parameters
-        ----------
-        storages : sequence of ProcessId
-            The ring members.
-        replication : int
-        supers, clients : iterable of ProcessId, optional
-        ring_ids : sequence of int, optional
-            The identifier of each storage process, in their order; evenly
-            spaced within each zone by default.
-        labels : mapping, optional
-            The labels of each node, by node name.
-        placement : Plugin, optional
+        `ring_ids` holds the ring position of each process in `storages`; by default, they are evenly spaced
+        within each zone. `labels` is keyed by node name.
 
         Raises
         ------
         SpecError
-            If a process has another role than its place says, or there is no
-            such ring (more replicas than storage processes, identifiers not
-            distinct, …).
+            If a process has the wrong role, or the ring is invalid.
         PluginError
             If the placement fails or cannot be met.
         """
@@ -240,51 +226,49 @@ class Rubberband:
 
     @property
     def clients(self) -> frozenset[ProcessId]:
-        """The member clients."""
         return self.membership.clients
 
     @property
     def storages(self) -> frozenset[ProcessId]:
-        """The member storage processes: unsuspected, in the ring or on standby."""
+        """The member storage processes, on the ring or on standby."""
         return self.membership.storages
 
     @property
     def supers(self) -> frozenset[ProcessId]:
-        """The member supers."""
+        """The member supervisors."""
         return self.membership.supers
 
     @property
     def failed(self) -> frozenset[ProcessId]:
-        """Suspected processes that still hold a ring position."""
+        """Expelled processes that still hold a ring position."""
         return frozenset(self.ring.processes) - self.membership.storages
 
     @property
     def pending(self) -> frozenset[ProcessId]:
-        """Ring members that a majority suspects and that are a last live replica; see `membership`."""
+        """Processes that a majority suspects, but that remain members as last live replicas."""
         return frozenset(self.membership.convicted())
 
     @property
     def standbys(self) -> tuple[ProcessId, ...]:
-        """The storage processes that answer, hold no ring position and are promised none, in order."""
+        """The responding storage processes with no position on the current or the target ring, sorted."""
         taken = {*self.ring.processes, *self.target.processes}
         return tuple(sorted(self.storages - self.pending - taken))
 
     @property
     def target(self) -> Ring:
-        """The ring after all changes that are under way."""
+        """The ring after all changes in progress."""
         return target_of(self.ring, self.changes)
 
     @property
     def tables(self) -> tuple[TableSchema, ...]:
-        """Every table, by ascending catalog id."""
         return self.catalog.tables
 
     def table(self, name: str) -> TableSchema:
-        """Give a table by name; raises `UnknownTableError`."""
+        """Return a table by name, or raise `UnknownTableError`."""
         return self.catalog.table(name)
 
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the arcs of a ring member, ascending, failed or not; none for others."""
+        """Return the key ranges of a ring member, even a failed one, ascending."""
         return self.ring.owned_arcs(process)
 
     @property
@@ -305,31 +289,31 @@ class Rubberband:
         return tuple(ReplicaSet(arc, self.live_owners(arc), self.ring.promised) for arc in self.ring.arcs)
 
     def holders(self, scope: Scope) -> frozenset[ProcessId]:
-        """Give the ring members that hold anything of some ranges, failed or not."""
+        """Return the ring members, including failed ones, that own any part of a scope."""
         touched = self.ring.mask(scope)
         arcs = [arc for arc in range(len(self.ring.arcs)) if touched >> arc & 1]
         return frozenset(process for arc in arcs for process in self.ring.owners(arc))
 
     def transfers(self, process: ProcessId) -> tuple[Transfer, ...]:
-        """Give the copies under way that a process sends or receives, in the order of their changes."""
+        """Return the transfers that a process sends or receives, in the order of their changes."""
         return tuple(transfers(self.ring, self.changes, process))
 
     def wanted(self, process: ProcessId) -> Scope:
-        """Give what a process must keep as soon as it holds it: what it owns, and what it is to own."""
+        """Return the ranges that a process owns or is receiving."""
         return wanted(self.ring, self.changes, process)
 
     def load_orders(self, message: Message, after: Self) -> tuple[LoadOrder, ...]:
-        """Give what a message that was delivered did to loads, given the configuration after it."""
+        """Return a delivered message's effect on loads, given the Config after it."""
         if self.loads == after.loads and not self.loads.jobs:
             return ()
         return self.loads.orders(decode_message(message.payload), after.loads)
 
     def borders(self) -> tuple[int, ...]:
-        """Give where arcs begin on the ring, or are to begin while some change lasts; ascending."""
+        """Return the range boundaries of the current ring and of the changes in progress, ascending."""
         return borders(self.ring, self.changes)
 
     def live_owners(self, key_range: KeyRange) -> tuple[ProcessId, ...]:
-        """Give the unsuspected owners of *all* of a range, in successor order of its first arc."""
+        """Return the live owners of *all* of a range, in the successor order at its start."""
         touched = self.ring.mask((key_range,))
         arcs = [arc for arc in range(len(self.ring.arcs)) if touched >> arc & 1]
         others = [set(self.ring.owners(arc)) for arc in arcs[1:]]
@@ -340,21 +324,13 @@ class Rubberband:
         )
 
     def is_member(self, process: ProcessId) -> bool:
-        """Say whether messages of `process` have effect."""
         return process in self.membership
 
     def members(self) -> frozenset[ProcessId]:
-        """Give every unsuspected process."""
         return self.clients | self.storages | self.supers
 
     def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
-        """Give the destinations of a message, each with its scope (RB13 Alg. 3).
-
-        Raises
-        ------
-        Refusal
-            If the message must not take effect; `admission` and `cover` say when.
-        """
+        """Return a message's destinations, each with its scope (RB13 Alg. 3), or raise `Refusal`."""
         if message.kind is not _CONFIG:
             return self._data_destset(message)
         body = self._admitted(message)
@@ -366,27 +342,20 @@ class Rubberband:
         return MappingProxyType(dict.fromkeys(sorted(destinations), ()))
 
     def apply(self, message: Message) -> Self:
-        """Give the configuration after a message; `self` if it changes nothing."""
+        """Return the Config after a message, or ``self`` if nothing changes."""
         after, _ = self._transition(message)
         return after
 
     def suspects(self, message: Message) -> frozenset[ProcessId]:
-        """Give the processes that a message, at this prefix, declares failed.
+        """Return the processes that a message removes from the membership.
 
-        A leave declares its sender failed; a vote, or the leave of a super,
-        whomever a majority has voted against by then.
+        These are the sender of a `Leave`, and any process against which there is then a majority of votes.
         """
         _, gone = self._transition(message)
         return gone
 
     def route(self, batch: Submission, start: int, stop: int) -> Routes:
-        """Route data messages ``start:stop``; equal to `destset` on each of them.
-
-        Raises
-        ------
-        ValueError
-            If one of them is no data message.
-        """
+        """Route the messages ``start:stop`` as `destset` would; raises `ValueError` unless all are data."""
         outcome = self._unroutable(batch.sender)
         if outcome is not None:
             n = stop - start
@@ -395,7 +364,6 @@ class Rubberband:
         return self.headroom.filter_all(routes, batch, start, stop)
 
     def encode(self) -> bytes:
-        """Give the canonical encoding."""
         if self._memo.encoded is None:
             self._memo.encoded = _ENCODER.encode(
                 _Encoded(
@@ -422,13 +390,7 @@ class Rubberband:
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Give the configuration that `encode` wrote.
-
-        Raises
-        ------
-        RemoteProtocolError
-            If `data` is not such an encoding.
-        """
+        """Reverse `encode`; raises `RemoteProtocolError` if the data is malformed."""
         try:
             encoded = _DECODER.decode(data)
             ring = Ring(encoded.ids, encoded.processes, encoded.replication, encoded.promised, encoded.zones)
@@ -455,7 +417,6 @@ class Rubberband:
         )
 
     def digest(self) -> bytes:
-        """Give the 16-byte digest of the canonical encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
     def _data_destset(self, message: Message) -> Mapping[ProcessId, Scope]:
@@ -463,7 +424,7 @@ class Rubberband:
         if outcome is None:
             outcome = self._data_route(message)
         if isinstance(outcome, Refusal):
-            # A fresh one, since raising would hang a traceback on a remembered value.
+            # Raise a copy, to avoid attaching a traceback to a cached refusal.
             raise Refusal(outcome.reason)
         return outcome
 
@@ -478,7 +439,7 @@ class Rubberband:
         return self.headroom.filter(self._cover().write(arcs), message)
 
     def _unroutable(self, sender: ProcessId) -> Route | None:
-        """Say where all data messages of a sender go alike, or None if each has its own route."""
+        """Return the outcome of all data messages from a sender that may not send any, otherwise None."""
         if not self.is_member(sender):
             return NOWHERE
         if sender.role != "client":
@@ -492,7 +453,7 @@ class Rubberband:
         return self._memo.cover
 
     def _receiving(self) -> dict[ProcessId, int]:
-        """Give the arcs whose writes processes are sent since they are to hold some of them."""
+        """Return, for each receiver of a transfer, the mask of the key ranges whose writes it also gets."""
         found: dict[ProcessId, int] = {}
         for copy in receivers(self.changes):
             found[copy.receiver] = found.get(copy.receiver, 0) | self.ring.mask(copy.scope)
@@ -513,14 +474,14 @@ class Rubberband:
         if isinstance(body, CommitLoad | SealLoad | PublishLoad):
             outcome = self._cover().write(self.ring.mask((FULL_RING,)))
             if isinstance(outcome, Refusal):
-                # Some owner may come back without whatever it is sent now.
+                # An unresponsive owner could return without having received the commit.
                 raise Refusal(outcome.reason)
             if not isinstance(body, PublishLoad):
                 self.loads.check_held(body, outcome)
         return body
 
     def _transition(self, message: Message) -> tuple[Self, frozenset[ProcessId]]:
-        """Give the next configuration and whom the message makes fail."""
+        """Return the next Config and the processes that the message declares failed."""
         if message.kind is not _CONFIG:
             return self, frozenset()
         try:
@@ -574,7 +535,7 @@ class Rubberband:
     def _settled(
         self, changes: Changes, membership: Membership, layout: MessageId | None, at: MessageId
     ) -> tuple[Self, frozenset[ProcessId]]:
-        """Give the configuration with all consequences of a message at a place, and whom it makes fail."""
+        """Apply the consequences of the message `at`; return the next Config and the processes removed."""
         ring, left, membership, is_new_layout = settled(self.ring, changes, membership)
         gone = frozenset(process for process in self.members() if process not in membership)
         if is_new_layout or len(changes) < len(self.changes):
@@ -593,13 +554,13 @@ class Rubberband:
         return (self if after == self else self._sharing(after)), gone
 
     def _sharing(self, after: Self) -> Self:
-        """Let the next configuration keep this one's routing tables if the same hold for it."""
+        """Let the next Config reuse this one's routing tables if they are still valid."""
         if (
             after.storages == self.storages
             and after.pending == self.pending
             and after.ring == self.ring
             and after.changes == self.changes
         ):
-            # Worked out now, if need be: routers that begin with the same value then share it.
+            # Build them now if necessary, so that routers that start from the same object share them.
             after._memo.cover = self._cover()
         return after

@@ -1,30 +1,26 @@
-"""Where data messages go: read one, write all, on a ring with failed processes.
+"""Choose the destinations of reads and writes on a ring with failed processes: read one, write all.
 
-Rules of the file: a `Cover` is a function of the ring, the live processes and
-the pending ones (see `membership`); what it remembers are answers it would give
-again, so sharing one is safe and forgetting them is harmless. It works on the
-circle of primary partitions, where every process owns f consecutive ones.
+A `Cover` depends only on its arguments, so it can be shared and its caches can be cleared at any time. Sets
+of key ranges and of primary partitions are bit masks (see `ring`). Each process owns f consecutive primary
+partitions, where f is the replication factor.
 
-*Writes* (RB13 §6.2, Alg. 3) go to every live owner of every touched arc, and to
-whoever receives a part of one (see `changes`). The first live owner of an arc in
-successor order reports on it.
+*Writes* (RB13 §6.2, Alg. 3) go to every live owner of each touched range, and to the receivers of its
+transfers. The first live owner in successor order reports the result.
 
-*Reads* go to a minimum set of live owners that covers the touched arcs. Such a
-set is found from a *start*, a live owner of the lowest touched arc (any live
-process, if every primary partition is touched), which answers whatever it owns
-of them. Then, clockwise, the first arc without an answer is taken together with
-as many of the following ones as one live owner of it can answer, and so on. From
-a given start no set is smaller, and every covering set contains an owner of the
-lowest touched arc, so the best starts give minimum sets. The message's replica
-offset chooses among the best starts, counted clockwise from the primary owner of
-the lowest touched arc, and by its next digit among the owners that could answer
-the same arcs of a later step (RB13 §6.3: "which storage process to choose in
-every replication group"). A point read is thus answered by any live owner.
+*Reads* go to a minimum set of live owners that covers the touched ranges:
 
-*Unavailable.* A pending process is given no read, since a majority of the supers
-says that it does not answer; a read of an arc that only it could answer is
-refused. A write to any arc it owns is refused too: it would have to wait for
-that process, and leaving it out would make its replica diverge.
+1. Pick a *start*: a live owner of the lowest touched range, or any live process if all partitions are
+   touched. It serves all touched ranges that it owns.
+2. Going clockwise, assign the first unserved range, with as many following ones as possible, to one owner.
+   Repeat until all are served.
+
+This is optimal for a given start, and every cover contains a start, so the best starts give minimum covers.
+The message's replica offset chooses among the best starts, and its quotient (the *turn*) among equivalent
+owners in step 2 (RB13 §6.3). Any live owner can thus serve a point read.
+
+A *pending* process is one that a majority of the supervisors suspects, but that remains a member as a last
+replica. It gets no reads, and a read that only it could serve is refused. Writes to its ranges are refused
+too, because they would have to wait for it or let its replica diverge.
 """
 
 from __future__ import annotations
@@ -42,38 +38,37 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import ProcessId, Scope
 
 ROUTES_KEPT_MAX = 4096
-"""Remembered routes; a guess. Some megabytes, on a ring of a hundred processes tens of them."""
+"""Maximum number of cached routes, not tuned. They take a few megabytes, or tens with 100 processes."""
 
 RUNS_KEPT_MAX = 8
-"""Remembered runs: as many instances as may be open at once. They pin their submissions."""
+"""Maximum number of cached runs, equal to the default consensus window. They keep submissions alive."""
 
 NOWHERE: Mapping[ProcessId, Scope] = MappingProxyType({})
-"""Where void messages go."""
+"""The destinations of a void message."""
 
 NOBODY: Mapping[ProcessId, int] = MappingProxyType({})
 
 _WRITE = -1
 _UNAVAILABLE = -2
-"""In place of the start of a read, for the routes that have none."""
+"""Sentinels that replace the start in the cache keys of writes and of unavailable reads."""
 
 
 class Cover:
-    """Solves data routing for one ring and one set of live processes.
+    """Routes reads and writes for one ring and one set of live processes.
 
     Parameters
     ----------
-    ring : Ring
     live : frozenset of ProcessId
-        The processes that have not failed; others may be among them.
+        The processes that have not failed; it may include some that are not on the ring.
     pending : frozenset of ProcessId
-        Live ring members that do not answer but may not be suspected.
+        The live ring members that are not responding.
     receiving : mapping of ProcessId to int, optional
-        The arcs, as masks, whose writes go to processes that do not own them yet.
+        For each receiver of a transfer, the mask of the ranges whose writes it also gets.
 
     Attributes
     ----------
-    n_point_choices : ndarray of int64, shape (n_arcs,)
-        `n_choices` of each single arc.
+    n_point_choices : ndarray of int64
+        `n_choices` for each single key range.
     """
 
     def __init__(
@@ -104,7 +99,7 @@ class Cover:
         self._owned = tuple(self._rotated(window, k - f + 1) for k in range(n))
         self._live = tuple(process in live for process in ring.processes)
         self._readable = tuple(process in live and process not in pending for process in ring.processes)
-        # Per primary partition, how far clockwise its farthest readable owner is; -1 if it has none.
+        # For each primary partition, the clockwise distance to its farthest readable owner, or -1.
         self._farthest = tuple(
             max((r for r in range(f) if self._readable[(i + r) % n]), default=-1) for i in range(n)
         )
@@ -119,15 +114,14 @@ class Cover:
                 unwritable |= 1 << i
         self._reports = tuple(reports)
         self._unwritable = unwritable
-        # Divisible by every number up to f, for f up to 4, so that all equals get equal shares.
+        # Divisible by every number up to f (for f up to 4), so equivalent owners get equal load.
         self._turns = f * max(1, f - 1)
         self._starts: dict[int, tuple[tuple[int, ...], int]] = {}
 
     def recall(self, batch: Submission, start: int, stop: int) -> Routes | None:
-        """Give the routes of a run of this very submission, if they were found lately.
+        """Return the cached routes of the messages ``start:stop`` of this submission object, or None.
 
-        The routers of an embedded store share submissions and a cover, and
-        route each submission one after the other.
+        The routers of an embedded store share submissions and a `Cover`, and route each submission in turn.
         """
         known = self._runs.get(id(batch))
         if known is None or known[0] is not batch or known[1:3] != (start, stop):
@@ -135,18 +129,18 @@ class Cover:
         return known[3]
 
     def remember(self, batch: Submission, start: int, stop: int, routes: Routes) -> None:
-        """Keep the routes of a run that names no unknown table, for a little while."""
+        """Cache the routes of a run, which must not name an unknown table."""
         while len(self._runs) >= RUNS_KEPT_MAX:
             del self._runs[next(iter(self._runs))]
         self._runs[id(batch)] = batch, start, stop, routes
 
     def n_choices(self, arcs: int) -> int:
-        """Give the number of which only the remainder of a replica offset matters, at least 1."""
+        """Return n such that the route of a read depends only on its replica offset modulo n."""
         starts, turns = self._starts_of(arcs)
         return max(1, len(starts) * turns)
 
     def read(self, arcs: int, offset: int) -> Route:
-        """Route a read of a mask of arcs (not empty) by its replica offset."""
+        """Route a read of a non-empty mask of key ranges."""
         starts, turns = self._starts_of(arcs)
         if not starts:
             return self._remembered(arcs, _UNAVAILABLE, 0)
@@ -154,7 +148,7 @@ class Cover:
         return self._remembered(arcs, starts[place], turn % turns)
 
     def write(self, arcs: int) -> Route:
-        """Route a write to a mask of arcs (not empty)."""
+        """Route a write to a non-empty mask of key ranges."""
         return self._remembered(arcs, _WRITE, 0)
 
     def _remembered(self, arcs: int, start: int, turn: int) -> Route:
@@ -197,7 +191,7 @@ class Cover:
         )
 
     def _starts_of(self, arcs: int) -> tuple[tuple[int, ...], int]:
-        """Give the best starts (none if unavailable) and how many turns make a difference."""
+        """Return the best starts (none if a range is unavailable) and the number of distinct turns."""
         found = self._starts.get(arcs)
         if found is None:
             found = self._search_starts(arcs)
@@ -225,10 +219,10 @@ class Cover:
         return best, self._turns if has_equals else 1
 
     def _walk(self, primaries: int, start: int) -> list[tuple[int, int]]:
-        """Cover clockwise what `start` does not own, in as few steps as possible.
+        """Cover the partitions that `start` does not own, clockwise and in as few steps as possible.
 
-        Each step is the first partition without an answer and the mask of those
-        answered with it, both counted clockwise from the one behind the start.
+        Each step is the first unserved partition and the mask of those served with it, both relative to the
+        partition after `start`.
         """
         rest = self._rotated(primaries & ~self._owned[start], -(start + 1))
         steps = []
@@ -241,7 +235,7 @@ class Cover:
         return steps
 
     def _equals(self, start: int, at: int, share: int) -> list[int]:
-        """Give the readable owners of all partitions of a step, clockwise."""
+        """Return the readable processes that own all partitions of a step, clockwise."""
         last = share.bit_length() - 1
         owners = ((start + 1 + d) % self._n for d in range(last, at + self.ring.replication))
         return [k for k in owners if self._readable[k]]
@@ -251,7 +245,7 @@ class Cover:
         return (primaries << places | primaries >> self._n - places) & self._full
 
     def _scope(self, arcs: int, primaries: int) -> Scope:
-        # Of a partition that wraps, only the touched one of its two arcs is in scope.
+        # A wrapping partition has two key ranges, of which only the touched ones are in scope.
         return self.ring.merged(arcs & self.ring.arcs_of(primaries))
 
     def _refusal(self, arcs: int, unavailable: int, reason: str) -> Refusal:

@@ -1,11 +1,13 @@
-"""How the ring is made whole again, and evened out: a function of the configuration alone (RB13 §6.5).
+"""Plan the ring changes that replace failed storage processes (RB13 §6.5).
 
-Rules of the file: a *wound* is a failed process that holds a position on the
-ring as all changes under way will leave it, so that a wound whose cure has begun
-is none, and is one again if the cure is dropped. Cures are planned for the
-present layout and behind everything under way: if anything else is ordered
-first, the order refuses them, and they are planned anew. No cure lowers the
-promised replication, violates the placement, or involves an unresponsive process.
+The supervisor calls `RingHealer` and submits the result. Planning has no state of its own.
+
+Invariants:
+
+- Failed members are looked up on the *target* ring, after all queued changes. A process whose repair has
+  begun is therefore not repaired twice, but is retried if that change is dropped.
+- A repair is planned for the current layout. If another change is logged first, it is refused and replanned.
+- No repair lowers the configured replication, violates the placement or involves an unresponsive process.
 """
 
 from __future__ import annotations
@@ -26,24 +28,24 @@ from crescando.routing.rubberband.zones import describe
 from crescando.types import KeyRange, ProcessId
 
 STEPS_MAX = 2_000
-"""Partial solutions that are looked at for one cure: it is planned between two messages."""
+"""Search limit for one plan. It is low, because planning blocks the supervisor's message handling."""
 
 NOT_ORDERED = MessageId(ProcessId("super", "healer"), 0)
-"""Stands for the message that would begin a cure."""
+"""Stands in for the message id while a planned change is validated."""
 
 
 NEVER: Mapping[Hashable, int] = MappingProxyType({})
 
 
 class Wound(NamedTuple):
-    """A failed process with a position, and how many owners are left to the range that has fewest."""
+    """A failed ring member, and the lowest number of responding owners among its ranges."""
 
     n_left: int
     process: ProcessId
 
 
 def wounds(config: Rubberband) -> tuple[Wound, ...]:
-    """Give what is to be healed, the most dangerous first."""
+    """Return the failed members of the target ring, most urgent first."""
     ring = config.target
     able = config.storages - config.pending
     left: dict[ProcessId, int] = {}
@@ -76,12 +78,13 @@ def obstacle(config: Rubberband) -> str:
 
 
 class RingHealer:
-    """What supers ask of the ring, to heal it."""
+    """The supervisor's `Healer` for a Rubberband ring."""
 
     def wounded(self, config: Rubberband, /) -> frozenset[ProcessId]:
-        """Give the failed processes that hold a position, and whose cure has not begun."""
+        """Return the failed ring members whose repair has not begun."""
         if config.storages.issuperset(config.ring.processes):
-            # Whoever is to take a position and fails is dropped at once, with its change.
+            # The target ring has no other failed members, because a change is dropped when its receiver
+            # fails.
             return frozenset()
         return frozenset(wound.process for wound in wounds(config))
 
@@ -94,17 +97,16 @@ class RingHealer:
         avoided: frozenset[ProcessId] = frozenset(),
         tried: Mapping[Hashable, int] = NEVER,
     ) -> Reconfigure | None:
-        """Give the change that heals the most dangerous wound of those that can be healed.
+        """Return the change that repairs the most urgent failure that can be repaired, or None.
 
         Parameters
         ----------
-        config : Rubberband
         may_shrink : frozenset of ProcessId
-            Failed processes whose positions may be given up if nobody can take them.
+            Failed processes that may be removed from the ring if no standby is available.
         avoided : frozenset of ProcessId
-            Standbys not to be taken: of no position, and yet full, or not heard.
+            Standbys not to use, because they are full or not responding.
         tried : mapping
-            How often each transformation was begun and dropped.
+            How often each transformation has been begun and dropped.
         """
         for _, process in wounds(config):
             standbys = [by for by in config.standbys_for(process) if by not in avoided]
@@ -122,20 +124,20 @@ def _cures(
     tried: Mapping[Hashable, int],
 ) -> Iterator[Transformation]:
     if standbys:
-        # Should one be unable to take it all, it is another one's turn.
+        # Prefer the standby with the fewest failed attempts, in case one cannot hold the data.
         yield min((Replace(process, by) for by in standbys), key=lambda change: tried.get(change, 0))
     elif process in may_shrink:
         yield Contract(process)
 
 
 def planned(config: Rubberband, transformation: Transformation) -> Reconfigure | None:
-    """Give what begins a transformation behind all that are under way, if the order would take it."""
+    """Return the message that queues a transformation, or None if it would be refused."""
     if not config.permits(transformation):
         return None
     ring = config.target
     failed = frozenset(ring.processes) - config.storages
     waiting = frozenset(copy.receiver for change in config.changes for copy in change.copies)
-    # Whoever still receives is asked to send only what nobody else has: if it fails, both changes do.
+    # First try without senders that are still receiving, because the failure of one would drop both changes.
     for silent in dict.fromkeys((config.pending | waiting, config.pending)):
         try:
             plan = make_plan(
@@ -155,7 +157,7 @@ def planned(config: Rubberband, transformation: Transformation) -> Reconfigure |
 
 
 def _load(config: Rubberband) -> dict[ProcessId, int]:
-    """Give what processes have to send for the changes under way, as shares of the ring."""
+    """Return the total width of the ranges that each process still has to send."""
     load: dict[ProcessId, int] = {}
     for change in config.changes:
         for index, copy in enumerate(change.copies):

@@ -1,8 +1,7 @@
-"""What happened to a cluster, message by message: the order's own account of it.
+"""Derive the cluster events of a configuration message under Rubberband, including ring changes.
 
-Rules of the file: what happened follows from the configuration before a message,
-the message and the configuration after it, so that every process that follows
-the order tells the same. Clients come and go without being mentioned.
+Events depend only on the message and the Configs before and after it, so every process that follows the log
+derives the same ones. Clients joining or leaving produce no events.
 """
 
 from __future__ import annotations
@@ -25,11 +24,11 @@ from crescando.routing.rubberband.config import Rubberband
 from crescando.routing.rubberband.messages import Reconfigure, decode_message
 
 AFTERWARDS = "it depends on a change that was dropped"
-"""Why a change is dropped although nothing is wrong with it."""
+"""The reason given for the changes queued behind a dropped one."""
 
 
 def happenings_of(before: Rubberband, message: Message, after: Rubberband) -> tuple[Happening, ...]:
-    """Give what a delivered configuration message did, in the order in which it came about."""
+    """Return the events of a delivered configuration message: membership and catalog first, then changes."""
     if after == before:
         return ()
     body = decode_message(message.payload)
@@ -57,18 +56,18 @@ def _changes(before: Rubberband, at: MessageId, body: object, after: Rubberband)
 
 
 def _n_ended(before: Rubberband, changes: Changes, after: Rubberband) -> int:
-    """Give how many of the changes have ended; they do from the front, and are dropped from the back."""
+    """Return how many changes completed, at the front of the queue; dropped ones are at the back."""
     if after.changes:
         return [change.id for change in changes].index(after.changes[0].id)
     n = next((place for place, change in enumerate(changes) if not change.is_complete), len(changes))
-    # One that all have arrived of is dropped yet if nobody who lives would hold some range.
+    # A change whose transfers are complete is still dropped if it would leave a range without a live owner.
     while n and target_of(before.ring, changes[:n]) != after.ring:
         n -= 1
     return n
 
 
 def _reason(change: Change, body: object, after: Rubberband) -> str:
-    """Say why a change was dropped."""
+    """Return why a change was dropped."""
     if isinstance(body, DropChange) and body.change == change.id:
         return body.reason
     gone = sorted(change.parties() - after.storages)

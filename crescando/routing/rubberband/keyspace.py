@@ -1,10 +1,7 @@
-"""Transformations of the keyspace, and the data that must move for one (RB13 §6.4).
+"""Apply a transformation to a ring, and compute which data must move (RB13 §6.4).
 
-Rules of the file: a transformation is a value; `transformed` gives the ring
-after it or says why there is none. Which data moves follows from the two rings
-alone and is told in *pieces*: the ring cut at the identifiers of both, so that
-every owner of a piece, before and after, owns all of it. Sets of pieces are bit
-masks, bit i for piece i. Who sends what to whom is a choice (`planner`).
+The data is described in *sub-ranges*, which result from cutting at the boundaries of both rings, so that a
+process owns either all or none of each. Sets of sub-ranges are bit masks. `planner` chooses the senders.
 """
 
 from __future__ import annotations
@@ -24,13 +21,10 @@ from crescando.types import RING_MAX, KeyRange, ProcessId, Scope
 
 
 def transformed(ring: Ring, transformation: Transformation) -> Ring:
-    """Give the ring after a transformation.
+    """Return the ring after a transformation.
 
-    Raises
-    ------
-    SpecError
-        If there is none: a process that has a position already or has none, a
-        position that is taken or off the ring, fewer processes than replicas.
+    Raises `SpecError` if a process is unexpectedly on or off the ring, the position is taken or out of range,
+    or too few processes would remain.
     """
     placed = dict(zip(ring.processes, ring.ids, strict=True))
     match transformation:
@@ -91,16 +85,9 @@ def _free(at: int, ring: Ring) -> int:
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """Who holds what before and after a transformation.
+    """The ownership of each sub-range before and after a transformation.
 
-    Parameters
-    ----------
-    before, after : Ring
-
-    Attributes
-    ----------
-    pieces : tuple of KeyRange
-        The whole ring, ascending, cut where some partition of either ring begins.
+    `subranges` covers the whole ring in ascending order. Bit i of a mask stands for ``subranges[i]``.
     """
 
     before: Ring
@@ -113,23 +100,21 @@ class Difference:
         object.__setattr__(self, "pieces", tuple(map(KeyRange, starts, stops)))
 
     def held(self, process: ProcessId) -> int:
-        """Give the pieces that a process owns before."""
         return self.pieces_of(self.before.owned_arcs(process))
 
     def to_hold(self, process: ProcessId) -> int:
-        """Give the pieces that a process owns after."""
         return self.pieces_of(self.after.owned_arcs(process))
 
     def gained(self, process: ProcessId) -> int:
-        """Give the pieces that a process owns after and not before."""
+        """Return the mask of the sub-ranges that a process must receive."""
         return self.to_hold(process) & ~self.held(process)
 
     def lost(self, process: ProcessId) -> int:
-        """Give the pieces that a process owns before and not after."""
+        """Return the mask of the sub-ranges that a process gives up."""
         return self.held(process) & ~self.to_hold(process)
 
     def scope(self, mask: int) -> Scope:
-        """Give a set of pieces as maximal ranges."""
+        """Convert a mask to key ranges, merging adjacent ones."""
         merged: list[KeyRange] = []
         for index, piece in enumerate(self.pieces):
             if not mask >> index & 1:
@@ -141,7 +126,7 @@ class Difference:
         return tuple(merged)
 
     def pieces_of(self, ranges: Sequence[KeyRange]) -> int:
-        """Give the pieces that lie in some ranges wholly."""
+        """Return the mask of the sub-ranges that lie entirely within one of `ranges`."""
         mask = 0
         for index, (low, high) in enumerate(self.pieces):
             if any(a <= low and high <= b for a, b in ranges):

@@ -23,13 +23,7 @@ _DECODER: msgspec.msgpack.Decoder[ConfigMessage] = msgspec.msgpack.Decoder(Confi
 
 
 def decode_message(payload: bytes) -> ConfigMessage:
-    """Decode a configuration message from a payload.
-
-    Raises
-    ------
-    RemoteProtocolError
-        If the payload is malformed.
-    """
+    """Decode a configuration message; raises `RemoteProtocolError` if the payload is malformed."""
     try:
         return _DECODER.decode(payload)
     except (msgspec.MsgspecError, ValueError, RecursionError) as error:

@@ -1,11 +1,8 @@
-"""What the ranges of the ring weigh, and which position would even that out.
+"""Estimate how rows are distributed over the ring, and choose positions that balance them.
 
-Rules of the file: weights are known for ranges that together are the ring, and
-are taken to be spread evenly inside each, so that the finer the ranges are cut
-where much lies, the truer is what is said. A process bears what it holds: its
-own partition and its replicas of those before (RB13 §6.2). A position is good
-if it makes the heaviest process lighter; of equal ones the one by which the
-others are more alike. Everything follows from the arguments alone.
+Rows are assumed to be uniform within each measured range, so finer ranges give better estimates. A process
+holds its primary partition and replicas of the preceding ones (RB13 §6.2). The best position minimises the
+rows of the fullest process, and then the sum of squares over all processes. Results are deterministic.
 """
 
 from __future__ import annotations
@@ -22,25 +19,20 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import FULL_RING, RING_MAX, KeyRange, ProcessId
 
 Weight = tuple[int, int]
-"""Rows, and what they take in bytes."""
+"""(rows, bytes)"""
 
 CANDIDATES = 8
-"""Parts of equal weight into which a partition is cut, for positions to be tried."""
+"""Candidate positions divide each partition into this many parts with equal row counts."""
 
 EMPTY_ROWS = 1 << 40
-"""What an empty ring is taken to hold, so that a position in it is chosen by width."""
+"""The row count assumed for an empty ring, so that positions are chosen by width."""
 
 
 @dataclass(frozen=True, slots=True)
 class Weights:
-    """What the ring holds, range by range.
+    """A histogram of rows and bytes over the ring.
 
-    Parameters
-    ----------
-    ranges : tuple of KeyRange
-        Ascending; together they are the whole ring.
-    rows, n_bytes : tuple of int
-        Of each range; every row counted once, however many processes hold it.
+    `ranges` is ascending and covers the whole ring. Each row counts once, regardless of replication.
     """
 
     ranges: tuple[KeyRange, ...] = (FULL_RING,)
@@ -59,29 +51,28 @@ class Weights:
 
     @classmethod
     def of(cls, known: Mapping[KeyRange, Weight]) -> Weights:
-        """Give the weights of ranges that together are the ring."""
+        """Build the histogram from ranges that together cover the ring."""
         ranges = tuple(sorted(known))
         return cls(ranges, tuple(known[each][0] for each in ranges), tuple(known[each][1] for each in ranges))
 
     @property
     def n_rows(self) -> int:
-        """All rows."""
         return self._rows_before[-1]
 
     def rows_in(self, key_range: KeyRange) -> int:
-        """Give the rows of any range."""
+        """Estimate the number of rows in any range."""
         return self._up_to(self._rows_before, key_range.high + 1) - self._up_to(
             self._rows_before, key_range.low
         )
 
     def bytes_in(self, key_range: KeyRange) -> int:
-        """Give what the rows of any range take."""
+        """Estimate the number of bytes in any range."""
         return self._up_to(self._bytes_before, key_range.high + 1) - self._up_to(
             self._bytes_before, key_range.low
         )
 
     def _up_to(self, before: tuple[int, ...], at: int) -> int:
-        """Give what lies below a position."""
+        """Interpolate the cumulative counts `before` at a position."""
         if at > RING_MAX:
             return before[-1]
         index = bisect_right(self._starts, at) - 1
@@ -89,11 +80,11 @@ class Weights:
         return before[index] + (before[index + 1] - before[index]) * (at - low) // (high - low + 1)
 
     def rows_below(self, at: int) -> int:
-        """Give the rows below a position."""
+        """Estimate the number of rows below a position."""
         return self._up_to(self._rows_before, at)
 
     def share(self, key_range: KeyRange, part: int, parts: int) -> int:
-        """Give the position in a range below which a share of its rows lies, the range's low end or above."""
+        """Return the position in a range below which the fraction ``part / parts`` of its rows lies."""
         rows = self.rows_in(key_range)
         if not rows:
             return min(key_range.low + (key_range.high - key_range.low + 1) * part // parts, key_range.high)
@@ -105,11 +96,11 @@ class Weights:
         return min(max(at, key_range.low), key_range.high)
 
     def or_widths(self) -> Weights:
-        """Give these weights, or, of an empty ring, weights by which a range counts by its width."""
+        """Return this histogram, or a uniform one if it is empty."""
         return self if self.n_rows else Weights(rows=(EMPTY_ROWS,))
 
     def heavier_than(self, rows: float) -> tuple[KeyRange, ...]:
-        """Give the ranges that hold more rows than so many."""
+        """Return the measured ranges that hold more than `rows` rows."""
         return tuple(each for each, here in zip(self.ranges, self.rows, strict=True) if here > rows)
 
 
@@ -124,18 +115,18 @@ def cut(key_range: KeyRange, parts: int) -> Iterator[KeyRange]:
 
 
 def cut_at(ids: Iterable[int]) -> tuple[KeyRange, ...]:
-    """Cut the whole ring at some positions."""
+    """Return the ranges that result from cutting the whole ring at the given positions."""
     starts = sorted({0, *ids})
     return tuple(map(KeyRange, starts, [*(start - 1 for start in starts[1:]), RING_MAX]))
 
 
 def loads(ring: Ring, weights: Weights) -> dict[ProcessId, int]:
-    """Give the rows that each process of a ring holds."""
+    """Estimate the rows that each process holds, including replicas."""
     return {process: sum(map(weights.rows_in, ring.owned_arcs(process))) for process in ring.processes}
 
 
 def partition(ring: Ring, index: int) -> tuple[KeyRange, ...]:
-    """Give the pieces of the partition of which a process is the first owner, in ring order."""
+    """Return the key ranges of the primary partition of the process at `index`."""
     return tuple(arc for place, arc in enumerate(ring.arcs) if ring.primary(place) == index)
 
 
@@ -147,18 +138,10 @@ def best_position(
     only_beside: Collection[int] | None = None,
     permits: Callable[[Transformation], bool] = lambda _: True,
 ) -> int:
-    """Give the free position at which a process, new on the ring or not, lightens the heaviest one most.
+    """Return the free position for a new or moving process that best relieves the fullest process.
 
-    Parameters
-    ----------
-    ring : Ring
-    process : ProcessId
-        Of no position, or to be moved from the one it has.
-    weights : Weights
-    only_beside : collection of int, optional
-        Indices of the partitions in which to look; all by default.
-    permits : callable, optional
-        The placement's test. If no position passes, the result is one that fails it.
+    `partitions` limits the search to the primary partitions with these indices. `permits` is the placement
+    check; if no position passes it, the result is one that fails it.
     """
     weights = weights.or_widths()
     others = [at for at, each in zip(ring.ids, ring.processes, strict=True) if each != process]
@@ -189,7 +172,7 @@ def best_position(
 
 
 def _borne(below: list[int], n_rows: int, replication: int) -> list[int]:
-    """Give what the processes of a ring hold, from the rows that lie below each of their positions."""
+    """Return the rows that each process holds, given the cumulative row count at each one's position."""
     parts = [stop - start for start, stop in pairwise(below)]
     parts.append(n_rows - below[-1] + below[0])
     return [sum(parts[place - r] for r in range(replication)) for place in range(len(parts))]
@@ -210,16 +193,16 @@ def _candidates(ring: Ring, weights: Weights, only_beside: Collection[int] | Non
             place = min(bisect_left(list(accumulate(rows)), wanted), len(pieces) - 1)
             behind = wanted - sum(rows[:place])
             at = weights.share(pieces[place], behind, max(1, rows[place]))
-            # Two positions beside each other are as good, should one of them be taken.
+            # The adjacent position is equally good, in case the first is taken.
             yield from (at, min(at + 1, RING_MAX))
 
 
 MOVERS = 4
-"""So many of the lightest processes are thought of, to be moved beside the heaviest one."""
+"""Number of candidate moves to evaluate, starting with the emptiest process."""
 
 
 class Lightening(NamedTuple):
-    """A move of one process, and what the heaviest process holds before and after it."""
+    """A move of one process, and the rows of the fullest process before and after it."""
 
     change: Rebalance
     before: int
@@ -227,7 +210,7 @@ class Lightening(NamedTuple):
 
     @property
     def gain(self) -> float:
-        """By which share the heaviest process becomes lighter."""
+        """The fraction by which the maximum row count falls."""
         return 1 - self.after / self.before if self.before else 0.0
 
 
@@ -237,10 +220,10 @@ def lightening(
     movable: Collection[ProcessId],
     permits: Callable[[Transformation], bool] = lambda _: True,
 ) -> Lightening | None:
-    """Give the move of one of the lightest processes that lightens the heaviest one most, if any can move.
+    """Return the move of one of the emptiest processes that best relieves the fullest one, or None.
 
-    A process beside which another one settles gives up what it held for longest; so positions
-    are looked for only where the heaviest process holds something.
+    Only partitions that the fullest process owns are searched, because a position elsewhere would not take
+    rows from it.
     """
     weights = weights.or_widths()
     borne = loads(ring, weights)

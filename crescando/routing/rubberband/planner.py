@@ -1,15 +1,13 @@
-"""Which process copies what to whom: the instruction list with the least risk (RB13 §6.5).
+"""Plan the range transfers of a ring change so as to minimise the risk from a further failure (RB13 §6.5).
 
-Rules of the file: a *solution* is a graph with an edge from every sender to
-every receiver of data. It is minimal if without any edge some receiver would
-lack something; only minimal ones are looked at, since every edge more is one
-way more to fail. A solution is judged by what every single further failure
-would do: whoever receives from a failed process has failed too, and so on along
-the edges. Better is what leaves fewer failed processes in the groups of f
-successive ones: first fewer groups in which all have failed, then fewer in which
-all but one have, and so on, over all single failures; then less to send for the
-busiest sender. What is found depends on nothing but the arguments, also if the
-search is stopped early: it counts its steps and looks at no clock.
+A *solution* is a graph with an edge from each sender to each of its receivers. Only minimal solutions are
+considered, because every extra edge is another way to fail.
+
+To score a solution, each possible single failure is propagated along the edges, as if a receiver failed with
+its sender. Over all these failures, the best solution leaves the fewest replica groups with all f members
+failed, then with f - 1 failed, and so on. Ties go to the solution whose busiest sender has least to send.
+
+The search is limited by steps, not time, so the result is deterministic.
 """
 
 from __future__ import annotations
@@ -24,26 +22,24 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import KeyRange, ProcessId, Scope
 
 STEPS_MAX = 50_000
-"""Partial solutions that are looked at before the best one so far is taken; about two seconds."""
+"""Number of partial solutions examined before the best so far is taken; about two seconds."""
 
 Risk = tuple[int, ...]
-"""Over every single further failure: groups of f successive processes in which f have failed, f - 1, … 1."""
+"""The number of replica groups with f, f - 1, ..., 1 failed members, summed over all single failures."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What to do for a transformation, and what that risks.
+    """The transfers and deletions that carry out a transformation.
 
     Attributes
     ----------
-    before, after : Ring
     copies : tuple of Copy
-        By receiver, then sender; each receiver gets each range once.
+        The transfers, by receiver and then sender. Each receiver gets each range once.
     deletes : tuple of (ProcessId, Scope)
-        What processes give up when the data has moved, by process.
-    risk : Risk
+        The ranges that each process gives up afterwards.
     is_complete : bool
-        Whether every minimal solution was considered; else this is the best of those that were.
+        Whether the search finished. If not, this is the best solution found.
     """
 
     before: Ring
@@ -64,32 +60,24 @@ def make_plan(
     weight: Callable[[KeyRange], int] | None = None,
     steps_max: int = STEPS_MAX,
 ) -> Plan:
-    """Give the best instruction list for a transformation.
+    """Return the best plan for a transformation. RB13 Fig. 7 shows an expansion next to a failed process.
 
     Parameters
     ----------
-    ring : Ring
-    transformation : Transformation
     failed : frozenset of ProcessId, optional
-        Processes that hold a ring position and take no part in anything.
-    silent : frozenset of ProcessId, optional
-        Processes that are no failed ones and can neither send nor receive: what they hold
-        counts as lost, and there is no plan by which they would have to hold more.
+        Failed ring members, which are skipped.
+    unresponsive : frozenset of ProcessId, optional
+        Members that can neither send nor receive. Their replicas count as lost.
     load : mapping, optional
-        What processes have to send already, in the unit of `weight`; nothing by default.
+        How much each process already has to send, in the unit of `weight`.
     weight : callable, optional
-        What sending a range costs, such as its rows; by default its share of the ring.
-    steps_max : int
+        The cost of sending a range, such as its row count; by default, its width.
 
     Raises
     ------
     SpecError
-        If there is no such ring, nobody who answers holds what a receiver needs, or one that
-        does not answer would have to receive something.
-
-    References
-    ----------
-    RB13 §6.5; Fig. 7 is the case of one expansion beside a failed process.
+        If the resulting ring is invalid, a needed range has no responding owner, or an unresponsive process
+        would have to receive data.
     """
     difference = Difference(ring, transformed(ring, transformation))
     receivers = _receivers(difference, failed, silent)
@@ -115,7 +103,7 @@ def _width(key_range: KeyRange) -> int:
 def _receivers(
     difference: Difference, failed: frozenset[ProcessId], silent: frozenset[ProcessId]
 ) -> list[tuple[ProcessId, list[frozenset[ProcessId]]]]:
-    """Give every process that gains data, and its minimal sets of senders."""
+    """Return each process that gains data, with its minimal sets of senders."""
     receivers = []
     live = [process for process in sorted(difference.before.processes) if process not in failed | silent]
     for process in sorted(difference.after.processes):
@@ -143,7 +131,7 @@ def _receivers(
 
 
 def minimal_covers(wanted: int, held: Mapping[ProcessId, int]) -> Iterator[frozenset[ProcessId]]:
-    """Give every set of processes that together hold what is wanted, and none of which can be left out."""
+    """Yield each minimal set of processes whose masks in `held` together cover `wanted`."""
     found: list[frozenset[ProcessId]] = []
     for size in range(1, len(held) + 1):
         for some in combinations(sorted(held), size):
@@ -159,10 +147,7 @@ def minimal_covers(wanted: int, held: Mapping[ProcessId, int]) -> Iterator[froze
 
 
 class _Simulation:
-    """What single failures would do to a solution.
-
-    Processes are bits of masks here: bit i for the i-th of `_processes`.
-    """
+    """Computes the `Risk` of a solution. Sets of processes are bit masks, as assigned by `bit`."""
 
     def __init__(self, difference: Difference, failed: frozenset[ProcessId]) -> None:
         before, after = difference.before, difference.after
@@ -175,14 +160,13 @@ class _Simulation:
         self._groups = list(map(self.mask, groups.values()))
 
     def mask(self, processes: Iterable[ProcessId]) -> int:
-        """Give a set of processes as bits."""
         mask = 0
         for process in processes:
             mask |= self.bit[process]
         return mask
 
     def risk(self, receivers_of: Mapping[int, int]) -> Risk:
-        """Judge a solution: to whom each sender sends, as masks by its bit."""
+        """Score a solution, given as a mapping from each sender's bit to the mask of its receivers."""
         counts = [0] * (self._f + 1)
         for victim in self._live:
             intact = ~(self._failed | self._flood(victim, receivers_of))
@@ -192,7 +176,7 @@ class _Simulation:
 
     @staticmethod
     def _flood(victim: int, receivers_of: Mapping[int, int]) -> int:
-        """Give whoever fails with a process, itself included."""
+        """Return the mask of the victim and all processes that receive from it, transitively."""
         fallen = fresh = victim
         while fresh:
             bit = fresh & -fresh
@@ -204,11 +188,11 @@ class _Simulation:
 
 
 Senders = dict[ProcessId, int]
-"""What each sender sends to one receiver, as pieces."""
+"""For one receiver, the mask of the sub-ranges that each sender provides."""
 
 
 class _Search:
-    """Depth first over the receivers, leaving out what can only become worse than the best so far."""
+    """A depth-first branch-and-bound search that chooses the senders of one receiver per level."""
 
     def __init__(
         self,
@@ -238,14 +222,14 @@ class _Search:
         return self._best[0]
 
     def run(self) -> list[Senders]:
-        """Give the best solution: what each receiver is sent by whom."""
+        """Return the best solution: the senders of each receiver."""
         self._descend(0, {}, dict(self._load), [])
         return self._best_choice
 
     def _ranked(
         self, difference: Difference, receiver: ProcessId, covers: list[frozenset[ProcessId]]
     ) -> list[Senders]:
-        """Give each minimal set of senders with what they send, in order of promise."""
+        """Return a receiver's minimal sets of senders with their sub-ranges, lowest risk first."""
         gained = difference.gained(receiver)
         bit = self._simulation.bit
         options = []
@@ -256,11 +240,11 @@ class _Search:
         return [senders for _, _, senders in sorted(options, key=lambda option: option[:2])]
 
     def _divided(self, gained: int, held: Mapping[ProcessId, int]) -> Senders:
-        """Let each piece come from the one of its holders who has least to send so far."""
+        """Assign each sub-range to the owner that has least to send so far."""
         senders = dict.fromkeys(sorted(held), 0)
         amount = {sender: self._load.get(sender, 0) for sender in senders}
         pieces = [place for place in range(len(self._weights)) if gained >> place & 1]
-        # What only one can send is decided first.
+        # Assign the sub-ranges with the fewest possible senders first.
         pieces.sort(key=lambda place: sum(held[sender] >> place & 1 for sender in senders))
         for place in pieces:
             able = [sender for sender in senders if held[sender] >> place & 1]
@@ -276,7 +260,7 @@ class _Search:
             self.is_complete = False
             return
         self._steps_left -= 1
-        # Both grow with every edge, so what is no better now will not become so.
+        # Adding edges never lowers the score, so a partial solution that is no better can be pruned.
         score = self._simulation.risk(receivers_of), tuple(sorted(amounts.values(), reverse=True))
         if self._best is not None and score >= self._best:
             return

@@ -1,18 +1,15 @@
-"""The ring: which storage processes own which ring positions.
+"""The ring: an immutable assignment of key ranges to storage processes.
 
-Rules of the file: a ring is an immutable value. A process with identifier k
-and successor identifier k' holds the *primary partition* ``[k, k')`` (RB13
-§6.2); the f - 1 successors hold replicas of it. An *arc* is a piece of a
-primary partition that does not wrap around position 0, so the partition of the
-highest identifier is two arcs unless the lowest identifier is 0. Arcs are
-numbered in ascending order of positions and are all that routing ever
-distinguishes: sets of arcs travel through this package as bit masks, bit i for
-arc i, and sets of primary partitions likewise, bit i for the process with the
-i-th lowest identifier.
+Each process has an *identifier*, its position on the ring. A process at k whose successor is at k' owns the
+*primary partition* ``[k, k')``, and its f - 1 successors hold replicas of it (RB13 §6.2).
 
-A placement divides the ring into *zones*. Each zone closes into a *circle* of the
-processes whose identifiers lie in it: partitions and successors wrap at its end.
-Masks of primary partitions are defined for a single circle only.
+A *key range* is a part of a primary partition that does not wrap around position 0. The last partition
+therefore has two key ranges, unless the lowest identifier is 0. Key ranges are the unit of routing and are
+numbered in ascending order (``range_id``). Sets of key ranges are bit masks, as are sets of primary
+partitions, where bit i stands for the process with the i-th lowest identifier.
+
+A placement divides the ring into *zones*. Each zone forms its own *circle* of the processes in it, so
+partitions and successors wrap at its end. Masks of primary partitions are defined only within one circle.
 """
 
 from __future__ import annotations
@@ -33,36 +30,23 @@ I64 = NDArray[np.int64]
 
 @dataclass(frozen=True, slots=True)
 class Ring:
-    """Storage processes in the order of their identifiers, each at one position.
+    """Storage processes in the order of their ring positions (RB13 §6.2 and Fig. 5).
 
-    Parameters
-    ----------
-    ids : tuple of int
-        Identifiers, strictly ascending ring positions.
-    processes : tuple of ProcessId
-        The process at each identifier; no process twice.
-    replication : int
-        f: how many processes own each position; the minimum over all zones.
-    promised : int, optional
-        How many are to own each position, as many as `replication` by default. More, only while
-        all processes of a zone own all of it, since others were taken off the ring by force.
-    zones : tuple of KeyRange, optional
-        Adjacent and ascending; the whole ring by default.
+    Raises `SpecError` if the arguments are inconsistent, for example with more replicas than processes.
 
     Attributes
     ----------
-    arcs : tuple of KeyRange
-        Every arc, ascending; together they are the whole ring.
-
-    Raises
-    ------
-    SpecError
-        If the parameters describe no such ring, in particular if there are
-        more replicas than processes.
-
-    References
-    ----------
-    RB13 §6.2 and Fig. 5 (successor replication).
+    ids : tuple of int
+        The positions of `processes`, strictly ascending.
+    replication : int
+        f, the actual number of owners of each range; the minimum over all zones.
+    promised : int, optional
+        The configured replication. It exceeds `replication` only if a forced contraction has left a zone with
+        too few processes.
+    zones : tuple of KeyRange, optional
+        Adjacent and ascending; by default, the whole ring.
+    key_ranges : tuple of KeyRange
+        All key ranges, ascending.
     """
 
     ids: tuple[int, ...]
@@ -126,7 +110,7 @@ class Ring:
 
     @property
     def circles(self) -> tuple[Ring, ...]:
-        """One ring per zone; their arcs and processes, concatenated, are those of this ring."""
+        """One ring per zone. Their key ranges and processes, concatenated, are those of this ring."""
         return self._circles or (self,)
 
     @property
@@ -136,31 +120,25 @@ class Ring:
 
     @property
     def wraps(self) -> bool:
-        """Whether the partition of the highest identifier is two arcs (the last and arc 0)."""
+        """Whether the last partition consists of two key ranges, the last and the first."""
         return self.ids[0] != self.zones[0].low
 
     def primary(self, arc: int) -> int:
-        """Give the index of the process whose primary partition holds an arc."""
+        """Return the index of the process whose primary partition contains a key range."""
         if self._circles:
             return self.processes.index(self._owners[arc][0])
         return (arc - self.wraps) % len(self.ids)
 
     def owners(self, arc: int) -> tuple[ProcessId, ...]:
-        """Give the f owners of an arc in successor order, the primary one first."""
+        """Return the owners of a key range in successor order, starting with the primary."""
         return self._owners[arc]
 
     def owned_arcs(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the arcs a process owns, ascending; none if it has no position."""
+        """Return the key ranges that a process owns, ascending; none if it is not on the ring."""
         return tuple(arc for arc, owners in zip(self.arcs, self._owners, strict=True) if process in owners)
 
     def mask(self, ranges: Sequence[KeyRange]) -> int:
-        """Give the arcs that some range touches, as a bit mask.
-
-        Parameters
-        ----------
-        ranges : sequence of KeyRange
-            Closed and not empty; they may overlap.
-        """
+        """Return the mask of the key ranges that intersect any of the given non-empty intervals."""
         touched = 0
         for low, high in ranges:
             first = bisect_right(self._starts, low) - 1
@@ -169,35 +147,28 @@ class Ring:
         return touched
 
     def arcs_touched(self, low: U64, high: U64) -> tuple[I64, I64]:
-        """Give the first and the last arc that each closed range touches.
+        """Return new arrays with the first and last key range that each ``[low, high]`` touches.
 
-        Parameters
-        ----------
-        low, high : ndarray of uint64, shape (n,)
-
-        Returns
-        -------
-        first, last : ndarray of int64, shape (n,)
-            Fresh arrays. Meaningless where ``low > high``.
+        Entries with ``low > high`` are meaningless.
         """
         first = np.searchsorted(self._start_column, low, side="right") - 1
         last = np.searchsorted(self._start_column, high, side="right") - 1
         return first, last
 
     def primaries_of(self, arcs: int) -> int:
-        """Turn a mask of arcs into the mask of the primary partitions they are pieces of."""
+        """Convert a mask of key ranges to the mask of their primary partitions."""
         if not self.wraps:
             return arcs
         return arcs >> 1 | (arcs & 1) << len(self.ids) - 1
 
     def arcs_of(self, primaries: int) -> int:
-        """Turn a mask of primary partitions into the mask of all their arcs."""
+        """Convert a mask of primary partitions to the mask of their key ranges."""
         if not self.wraps:
             return primaries
         return primaries << 1 | primaries >> len(self.ids) - 1
 
     def merged(self, arcs: int) -> tuple[KeyRange, ...]:
-        """Give a mask of arcs as maximal ranges, disjoint and ascending."""
+        """Convert a mask to ascending key ranges, merging adjacent ones."""
         ranges = []
         while arcs:
             first = (arcs & -arcs).bit_length() - 1
@@ -214,5 +185,5 @@ def zone_sizes(ids: Sequence[int], zones: Sequence[KeyRange]) -> list[int]:
 
 
 def spread_ids(n: int) -> tuple[int, ...]:
-    """Give n evenly spaced ring identifiers, the first of them 0."""
+    """Return `n` evenly spaced ring positions, starting at 0."""
     return tuple((index << 64) // n for index in range(n))

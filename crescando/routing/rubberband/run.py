@@ -1,10 +1,8 @@
-"""Route a whole run of data messages with a few NumPy calls.
+"""Route a run of consecutive reads and writes with a few NumPy calls.
 
-Rules of the file: nothing here decides where a message goes; messages are
-grouped so that `Cover` decides once per group, and equal to the scalar form. Only
-short runs are grouped in Python. Nearly all messages touch a single arc and get
-their group by arithmetic; the others are grouped by the bit rows of the arcs
-they touch.
+This module only groups the messages, so that `Cover` is asked once per group; the result equals that of
+routing them one by one. Most messages touch a single key range and are grouped arithmetically. The others are
+grouped by the bit mask of their ranges. Short runs are grouped in a Python loop.
 """
 
 from __future__ import annotations
@@ -29,27 +27,18 @@ _READ = int(MessageKind.READ)
 _DATA = bytes((MessageKind.READ, MessageKind.WRITE))
 
 ROWS_MAX = 4096
-"""Messages whose bit rows are made at once, to bound memory to this times the arcs."""
+"""Maximum number of messages whose masks are built at once, which bounds temporary memory."""
 
 SHORT_RUN = 48
 """Up to this length, a loop costs less than the fixed overhead of the NumPy calls."""
 
 MALFORMED = "a data message must name at least one ring range, and no empty range"
-"""Why a message without a proper range is refused."""
 
 
 def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, stop: int) -> Routes:
-    """Route data messages ``start:stop`` of a member that may send them.
+    """Route the data messages ``start:stop`` of a member client. Every returned route is used.
 
-    Returns
-    -------
-    Routes
-        Every one of its routes is used by some message.
-
-    Raises
-    ------
-    ValueError
-        If one of them is no data message.
+    Raises `ValueError` if one of them is not a data message.
     """
     unknown = _unknown_tables(catalog, batch.table[start:stop])
     if not unknown:
@@ -64,7 +53,8 @@ def route_run(cover: Cover, catalog: Catalog, batch: Submission, start: int, sto
         cover.remember(batch, start, stop, found)
         return found
     is_point, arc = _points(cover, batch, start, stop)
-    # A point message's code is its arc and either 0, to write, or 1 + the choice among the owners.
+    # A single-range message's code combines its range with 0 for a write, or 1 + the replica choice for a
+    # read.
     n_codes = cover.ring.promised + 1
     code = arc * n_codes
     if _READ in kinds.tobytes():
@@ -124,7 +114,7 @@ def _point_route(cover: Cover, arc: int, choice: int) -> Route:
 
 
 def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Bool, I64]:
-    """Mark the messages with one range in a single arc, and give that arc (0 for others)."""
+    """Return which messages lie within a single key range, and that range's index (0 for the others)."""
     offsets = batch.range_offsets[start : stop + 1]
     here = slice(int(offsets[0]), int(offsets[-1]))
     low, high = batch.range_low[here], batch.range_high[here]
@@ -142,7 +132,7 @@ def _points(cover: Cover, batch: Submission, start: int, stop: int) -> tuple[Boo
 
 
 def _spans(cover: Cover, batch: Submission, index: I64) -> tuple[I64, list[Route]]:
-    """Route messages with any ranges: group per message, and the groups' routes."""
+    """Route messages with arbitrary ranges; return each message's group and each group's route."""
     rows, is_malformed = _rows(cover, batch, index)
     n_bytes = rows.shape[1]
     keys = rows.view(np.dtype((np.void, n_bytes))).reshape(-1)
@@ -154,7 +144,7 @@ def _spans(cover: Cover, batch: Submission, index: I64) -> tuple[I64, list[Route
     n_choices = np.array(
         [cover.n_choices(mask) if need else 1 for mask, need in zip(masks, needed, strict=True)], np.int64
     )
-    # Choice -1 stands for a write, -2 for a message that is refused.
+    # Choice -1 stands for a write, and -2 for a malformed message.
     choice = np.where(is_read, batch.replica_offset[index] % n_choices[which], -1)
     choice[is_malformed] = -2
     width = int(n_choices.max()) + 2
@@ -170,12 +160,12 @@ def _span_route(cover: Cover, mask: int, choice: int) -> Route:
 
 
 def _rows(cover: Cover, batch: Submission, index: I64) -> tuple[NDArray[np.uint8], Bool]:
-    """Give the arcs each message touches as a row of bits, and which messages are malformed."""
+    """Return each message's touched key ranges as a row of packed bits, and which messages are malformed."""
     n_arcs = len(cover.ring.arcs)
     begin, end = batch.range_offsets[index], batch.range_offsets[index + 1]
     count = end - begin
     message = np.repeat(np.arange(len(index)), count)
-    # The ranges of all messages in a row: each one's own numbers, shifted to where they begin.
+    # The indices of all these messages' ranges, concatenated.
     at = np.arange(len(message)) + np.repeat(begin - (np.cumsum(count) - count), count)
     low, high = batch.range_low[at], batch.range_high[at]
     is_malformed = count == 0

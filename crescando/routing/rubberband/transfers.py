@@ -1,10 +1,9 @@
-"""The copies under way as one process sees them: what it sends, what it receives, and from when on.
+"""List the range transfers in progress that one storage process sends or receives.
 
-Rules of the file: both sides of a copy judge by the configuration alone, so that they agree.
-A copy begins at the message that ordered its change, if its sender holds everything then. One
-that is still to receive some of it, in a change before, begins to send at the message by which
-the last of that has arrived: at that place in the order the sender's rows are copied, and from
-that place on the receiver keeps what it will have to execute on them.
+Sender and receiver both derive this from the Config, so they agree on the log position at which a transfer
+starts. That is the start of its change, unless the sender is still receiving data in an earlier change; then
+it is the message that completes the last such transfer. At that position, the sender takes a snapshot and the
+receiver starts buffering writes.
 """
 
 from __future__ import annotations
@@ -20,23 +19,21 @@ from crescando.types import ProcessId, Scope
 
 
 class Transfer(NamedTuple):
-    """One copy under way.
+    """One range transfer in progress.
 
     Attributes
     ----------
-    change : MessageId
     number : int
-        Which copy of the change it is.
-    sender, receiver : ProcessId
+        Its index among the transfers of `change`.
     scope : Scope
-        What the receiver is to hold.
+        The ranges that the receiver is to own.
     missing : Scope
-        What it neither holds, nor is to receive by an earlier copy. Asked for when the change
-        begins: it holds more later.
+        The part of `scope` that the receiver neither owns nor gets from an earlier change. Read it when the
+        change begins, because it can differ later.
     awaited : Scope
-        What the sender is still to receive in changes before; it may overlap.
+        The ranges that the sender has yet to receive in earlier changes; they may overlap.
     is_ready : bool
-        Whether it has arrived.
+        Whether the transfer is complete.
     """
 
     change: MessageId
@@ -50,7 +47,7 @@ class Transfer(NamedTuple):
 
 
 def transfers(ring: Ring, changes: Changes, process: ProcessId) -> Iterator[Transfer]:
-    """Give the copies that a process sends or receives, in the order of their changes."""
+    """Yield the transfers that a process sends or receives, in the order of their changes."""
     for place, change in enumerate(changes):
         for index, copy in enumerate(change.copies):
             if process not in (copy.sender, copy.receiver):
@@ -63,17 +60,17 @@ def transfers(ring: Ring, changes: Changes, process: ProcessId) -> Iterator[Tran
 
 
 def wanted(ring: Ring, changes: Changes, process: ProcessId) -> Scope:
-    """Give what a process must keep, as soon as it holds it: what it owns, and what it is to own."""
+    """Return the ranges that a process owns or is receiving."""
     return merged(ring.owned_arcs(process) + _incoming(changes, process))
 
 
 def borders(ring: Ring, changes: Changes) -> tuple[int, ...]:
-    """Give where arcs begin on the ring, or are to begin while some change lasts; ascending."""
+    """Return the range boundaries of the current ring and of the changes in progress, ascending."""
     return tuple(sorted(set(ring.borders).union(*(change.cuts for change in changes))))
 
 
 def _incoming(changes: Changes, receiver: ProcessId, *, unready: bool = False) -> Scope:
-    """Give what a process receives, or is still to receive, in some changes; it may overlap."""
+    """Return the ranges that a process receives, which may overlap; `unready` omits completed ones."""
     return tuple(
         key_range
         for change in changes

@@ -1,4 +1,8 @@
-"""Check a ring against a placement rule, and find an initial ring that satisfies one."""
+"""Check a ring against a placement rule, and find an initial ring that satisfies one.
+
+A rule divides the ring into *zones* and decides, by their labels, which nodes may together replicate a range.
+The processes of one zone, in ring order, form its *circle*.
+"""
 
 from __future__ import annotations
 
