@@ -153,8 +153,7 @@ class Follower(ABC, Generic[V]):
             self._send(peer, self.acceptor.on_accept(message))
 
     def _learn_up_to(self, ballot: Ballot, chosen: int) -> None:
-        """Learn the instances up to `chosen`, which the leader reports as decided; fetch any that are
-        missing.
+        """Learn the instances up to `chosen`, which are decided, and fetch any that are missing.
 
         A vote under the same ballot holds the value that this leader proposed. Other votes prove nothing.
         """

@@ -544,9 +544,7 @@ class Replica(Follower[V]):
         return Heartbeat(leader.ballot, chosen, self._trim_watermark(), now_s, agreed, self._tenure.round)
 
     def _trim_watermark(self) -> int:
-        """Return the last instance that all members have learned, or a later one if the lag limits require
-        it.
-        """
+        """Return the last instance that all members have learned, or a later one to bound memory."""
         members = (member for known in self.memberships.governing for member in known.members)
         floor = self.learner.lag_floor(self.timing.lag, self.timing.lag_bytes)
         return max(self._tenure.learned_by_all(members, self.learned), floor)

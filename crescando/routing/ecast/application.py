@@ -86,9 +86,7 @@ class Application:
         return len(self._outgoing)
 
     def submit(self, submission: Submission) -> None:
-        """Queue messages for sending (Alg. 1, line 6); raises `ValueError` unless they are the next in
-        sequence.
-        """
+        """Queue the next messages (Alg. 1, line 6); raises `ValueError` if they are out of sequence."""
         if submission.sender != self.me or submission.first != self.next_number:
             raise ValueError("messages must be submitted once, in order, by their sender")
         self.next_number = submission.last + 1
