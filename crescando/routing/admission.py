@@ -62,10 +62,10 @@ def check_control(
             _check_voter(sender, accused, membership)
         case Expel(processes):
             if sender.role != "super" or sender in processes:
-                raise Refusal(f"{sender} cannot expel these processes: only a super can, and not itself")
+                raise Refusal(f"{sender} cannot expel these processes: only a supervisor can, and not itself")
         case CreateTable() | DropTable() | AddColumn() | DropColumn() | RenameColumn():
             if sender.role == "storage":
-                raise Refusal(f"{sender} may not change tables: only clients and supers may")
+                raise Refusal(f"{sender} may not change tables: only clients and supervisors may")
             catalog.after(body)
         case Pin():
             _check_pin(sender, body, catalog)
@@ -121,7 +121,7 @@ def check_join(
 
 def _check_voter(sender: ProcessId, accused: ProcessId, membership: Membership) -> None:
     if sender.role != "super":
-        raise Refusal(f"{sender} is not a super; only supers vote")
+        raise Refusal(f"{sender} is not a supervisor; only supervisors vote")
     if accused == sender:
         raise Refusal(f"{sender} cannot vote about itself; it can leave instead")
     if accused not in membership:

@@ -310,7 +310,7 @@ def test_who_holds_a_position_or_has_a_part_is_not_removed(patient: crescando.St
     patient.cluster.expand(newcomer, at=9)
     wait_for(lambda: len(patient.cluster.status().changes) == 3, "they are queued", SECONDS)
 
-    with pytest.raises(RefusedError, match="takes part in a keyspace change"):
+    with pytest.raises(RefusedError, match="takes part in a ring change"):
         patient.cluster.remove(newcomer)
     assert newcomer in patient.cluster.config().storages
 

@@ -75,11 +75,11 @@ def admitted(
             if process in ring.processes:
                 raise Refusal(f"{process} cannot leave while it holds a ring position")
             if any(process in change.parties() for change in changes):
-                raise Refusal(f"{process} cannot leave while it takes part in a keyspace change")
+                raise Refusal(f"{process} cannot leave while it takes part in a ring change")
         case Reconfigure(asked, _, predecessor):
             is_handover = isinstance(asked, Replace | Contract) and asked.process == sender
             if sender.role == "storage" and not is_handover:
-                raise Refusal(f"{sender} may not change the keyspace: only clients and supers may")
+                raise Refusal(f"{sender} may not change the ring: only clients and supervisors may")
             if predecessor != layout:
                 raise Refusal("the change was planned for an outdated layout; plan again")
             begun(body, MessageId(sender, message.number), ring, changes, membership)

@@ -243,7 +243,7 @@ def test_a_process_with_a_part_in_a_change_cannot_leave() -> None:
     world = World(4, 2)
     world.begin(Expand(NEW, 150))
 
-    assert "takes part in a keyspace change" in refusal(world.config, NEW, Leave(NEW))
+    assert "takes part in a ring change" in refusal(world.config, NEW, Leave(NEW))
 
 
 @pytest.mark.parametrize(
@@ -274,7 +274,7 @@ def test_faulty_changes_are_refused_with_their_cause(
 def test_storage_processes_do_not_begin_changes_and_only_receivers_are_ready() -> None:
     world = World(4, 2)
     body = Reconfigure(Expand(NEW, 150), (), world.config.layout)
-    assert "only clients and supers" in refusal(world.config, A, body)
+    assert "only clients and supervisors" in refusal(world.config, A, body)
 
     change, _ = world.begin(Expand(NEW, 150))
     assert "not the receiver of range transfer 0" in refusal(world.config, B, Ready(change, 0))
