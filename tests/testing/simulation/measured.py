@@ -235,7 +235,7 @@ class Measured(SimulatedCluster):
             outgoing = application_of(core)._outgoing
             self.peak("on way", outgoing.on_way_bytes)
             self.peak("undecided", core.multicast.next_number - 1 - core.multicast.acknowledged)
-            self.peak("attempts", len(core._direct.snapshots._attempts))
+            self.peak("attempts", len(core._direct.snapshots._in_flight))
             self.peak("attempts' bytes", core._direct.snapshots.open_bytes)
 
     def _measure_router(self, core: Router[Any]) -> None:

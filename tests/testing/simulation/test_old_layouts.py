@@ -22,7 +22,7 @@ import pytest
 from crescando.consensus.multipaxos.timing import PaxosTiming
 from crescando.protocol.messages import BasicRefused
 from crescando.protocol.requests import ReadOutcome, Request
-from crescando.roles.client.reads.basic import BasicReads
+from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.storage.core import Storage
 from crescando.roles.storage.leased_reads import Serving, ServingLease
 from crescando.routing.ecast.messages import Lease, LeaseRequest
@@ -85,7 +85,7 @@ class Only(dict[ProcessId, None]):
             super().__setitem__(process, value)
 
 
-def forget_news(reads: BasicReads) -> None:
+def forget_news(reads: BasicReader) -> None:
     """Let a client keep the layout it has, whatever it is told."""
 
     def take(self: Any, position: int, encoded: bytes) -> None: ...

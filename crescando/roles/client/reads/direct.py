@@ -10,23 +10,19 @@ import itertools
 from collections.abc import Callable, Collection, Container, Sequence
 
 from crescando.engine.base import Partials, Results, Rows
-from crescando.errors import ReadLostError
 from crescando.process import earliest
 from crescando.protocol.messages import BasicRefused
-from crescando.roles.client.reads.basic import WORN_OUT, BasicReads, Turn
+from crescando.roles.client.reads.attempts import RetryingReader, Turn
+from crescando.roles.client.reads.basic import BasicReader
 from crescando.roles.client.reads.replica import ReplicaReads
-from crescando.roles.client.reads.snapshot import SnapshotReads
+from crescando.roles.client.reads.snapshot import SnapshotReader
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.reassembly import Answer
-from crescando.roles.client.tracking.records import Behind, Completion, Executed, Stable, Waiting
+from crescando.roles.client.tracking.records import Behind, Executed, Stable, Waiting
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config
 from crescando.routing.ecast.messages import ReadRefused
 from crescando.types import ProcessId
-
-SNAPSHOT_BATCH = 1024
-"""Snapshot reads that are asked together at most: less than may be open, so that several batches are on
-their way at once."""
 
 
 class DirectReads:
@@ -41,8 +37,8 @@ class DirectReads:
 
     Attributes
     ----------
-    snapshots : SnapshotReads
-    basics : BasicReads
+    snapshots : SnapshotReader
+    basics : BasicReader
     replicas : ReplicaReads
     numbers : iterator of int
         Gives a number for whatever is asked outside the order, each once.
@@ -54,14 +50,8 @@ class DirectReads:
         numbers = self.numbers = itertools.count(1)
         self.is_active = False
         self.replicas = ReplicaReads(numbers)
-        self.snapshots = SnapshotReads(
-            me,
-            numbers,
-            open_max=limits.snapshot_reads,
-            bytes_max=limits.snapshot_bytes,
-            batch_max=min(limits.batch_operations, SNAPSHOT_BATCH),
-        )
-        self.basics = BasicReads(me, numbers, limits, config_type)
+        self.snapshots = SnapshotReader(me, numbers, limits)
+        self.basics = BasicReader(me, numbers, limits, config_type)
 
     def __len__(self) -> int:
         """How many have no outcome, questions to one replica apart."""
@@ -75,25 +65,26 @@ class DirectReads:
 
     def hear(self, results: Results, now_s: float) -> None:
         """Learn how long a process took to answer."""
-        self.basics.hear(results, now_s)
-        self.snapshots.hear(results, now_s)
+        self.basics.record_latency(results, now_s)
+        self.snapshots.record_latency(results, now_s)
 
     def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
         """Take the answers of many reads, none of which has parts; as `Runs.on_rows`."""
         # Those of one kind come together; of the others each is looked at by itself.
-        reads = self.snapshots if rows.number.item(0) in self.snapshots else self.basics
-        return reads.on_rows(rows)
+        return self._level_of(rows.number.item(0)).on_rows(rows)
 
     def find(self, number: int, at: int) -> InFlight | None:
         """Give the open attempt that an answer at a position belongs to."""
-        return self.snapshots.find(number, at) or self.basics.find(number)
+        if record := self.snapshots.find(number):
+            return record if record.position in (-1, at) else None
+        return self.basics.find(number)
 
     def finish(self, number: int) -> None:
         """Forget an attempt whose read has its outcome."""
-        if number in self.snapshots:
-            self.snapshots.finish(number)
-        else:
-            self.basics.finish(number)
+        self._level_of(number).finish(number)
+
+    def _level_of(self, number: int) -> RetryingReader:
+        return self.snapshots if number in self.snapshots else self.basics
 
     def on_refused(
         self, process: ProcessId, refused: ReadRefused | BasicRefused, now_s: float
@@ -105,12 +96,12 @@ class DirectReads:
     def end_session(self, peer: ProcessId, now_s: float) -> None:
         """Learn that a session ended which may have carried questions or answers."""
         self.snapshots.lose_session()
-        self.basics.end_session(peer, now_s)
+        self.basics.on_disconnected(peer, now_s)
 
     def take_some(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
         """Forget reads that are called off; gives the tokens of those not sent, and open attempts."""
-        unsent, attempts = self.snapshots.take_some(tokens)
-        more_unsent, more_attempts = self.basics.take_some(tokens)
+        unsent, attempts = self.snapshots.cancel(tokens)
+        more_unsent, more_attempts = self.basics.cancel(tokens)
         return unsent + more_unsent, attempts + more_attempts
 
     def take_all(self) -> list[int]:
@@ -128,15 +119,27 @@ class DirectReads:
         offset: Callable[[], int],
         hopeless: Exception | None,
     ) -> Turn:
-        """Give what to send, and what ends; see `SnapshotReads.flush` and `BasicReads.flush`."""
+        """Return the messages to send and the reads that have failed for good.
+
+        Parameters
+        ----------
+        lowest : int
+            The number of the session's first operation without an outcome.
+        seen : int
+            The highest log position that the session has observed.
+        reachable : collection of ProcessId
+            The connected storage processes.
+        offset : callable
+            Returns a number that spreads reads over the replicas.
+        hopeless : Exception or None
+            The error to report while the routers have no quorum.
+        """
         turn = self.basics.flush(
-            now_s, lead=lead, lowest=lowest, seen=seen, reachable=reachable, hopeless=hopeless
+            now_s, lead=lead, lowest=lowest, seen=seen, reachable=reachable, quorum_error=hopeless
         )
-        injected = self.snapshots.flush(now_s, lead=lead, seen=seen, offset=offset)
-        if lead is not None:
-            turn.send += [(lead, message) for message in injected]
-        lost = ReadLostError(WORN_OUT)
-        turn.ended += [Completion(token, error=lost) for token in self.snapshots.take_expired()]
+        snapshots = self.snapshots.flush(now_s, lead=lead, seen=seen, offset=offset)
+        turn.send += snapshots.send
+        turn.ended += snapshots.ended
         self.is_active = len(self) > 0
         return turn
 

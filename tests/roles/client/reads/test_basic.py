@@ -22,9 +22,9 @@ from crescando.errors import (
 from crescando.process import Output
 from crescando.protocol.messages import BasicRefused, Forget, Inquire, Inquired, ReadBasic
 from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
+from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
 from crescando.roles.client.reads.config_cache import ASK_S
 from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
-from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
@@ -338,8 +338,8 @@ def test_a_silent_owner_is_given_up_and_the_other_one_asked() -> None:
     request, owners = point(desk)
     (silent,) = asked(ask(desk, 100, request=request))
 
-    assert not asked(desk.pass_time(0.99 * PATIENCE_S))
-    again = desk.pass_time(0.02 * PATIENCE_S)
+    assert not asked(desk.pass_time(0.99 * TIMEOUT_S))
+    again = desk.pass_time(0.02 * TIMEOUT_S)
 
     assert set(asked(again)) == owners - {silent}
     answer_all(desk, again)
@@ -352,9 +352,9 @@ def test_only_who_owes_an_answer_is_taken_for_silent() -> None:
     (quick, message), (slow, _) = asked(output).items()
     desk.tell(quick, answer(quick, message, at=50))
 
-    desk.pass_time(PATIENCE_S)
+    desk.pass_time(TIMEOUT_S)
 
-    standings = desk.core._direct.basics._standings
+    standings = desk.core._direct.basics._ranks
     assert standings.rank(slow, desk.now_s) == AVOIDED
     assert standings.rank(quick, desk.now_s) == GOOD
 
@@ -412,7 +412,7 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
     begin_s = desk.now_s
 
     while desk.outcome(100) is None:
-        assert desk.now_s <= begin_s + 2 * LIFE_S
+        assert desk.now_s <= begin_s + 2 * DEADLINE_S
         desk.tell(ROUTER, Quorum(True))
         if how == "refused":
             for process, message in asked(output).items():
@@ -533,7 +533,7 @@ def test_without_a_majority_a_silent_owner_ends_it() -> None:
     desk.tell(ROUTER, Quorum(False))
     assert desk.outcome(100) is None
 
-    desk.pass_time(PATIENCE_S)
+    desk.pass_time(TIMEOUT_S)
 
     assert isinstance(desk.outcome(100), NoQuorumError)
 
@@ -609,9 +609,9 @@ def test_who_answers_slowly_is_not_asked_ever_more() -> None:
         output = ask(desk, token, request=by_key(token))
         due: list[tuple[float, ProcessId, ReadBasic]] = []
         while desk.outcome(token) is None:
-            due += [(desk.now_s + 3 * PATIENCE_S, *each) for each in asked(output).items()]
+            due += [(desk.now_s + 3 * TIMEOUT_S, *each) for each in asked(output).items()]
             n_attempts += len(asked(output))
-            output = desk.pass_time(0.05 * PATIENCE_S)
+            output = desk.pass_time(0.05 * TIMEOUT_S)
             for _, process, message in [each for each in due if each[0] <= desk.now_s]:
                 desk.tell(process, answer(process, message, at=50))
             due = [each for each in due if each[0] > desk.now_s]

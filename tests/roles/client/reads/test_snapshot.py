@@ -15,8 +15,9 @@ from crescando.engine.statement.shape import Column, decode_call, decode_shapes,
 from crescando.errors import ClosedError, NoQuorumError, ReadLostError, RefusedError
 from crescando.process import Output
 from crescando.protocol.requests import ReadOutcome, SchemaChanged
+from crescando.roles.client.reads.attempts import DEADLINE_S, RETRY_S, TIMEOUT_S
 from crescando.roles.client.reads.retry import Patience
-from crescando.roles.client.reads.snapshot import LIFE_S, PATIENCE_S, PAUSE_S, RETRY_S, SnapshotReads
+from crescando.roles.client.reads.snapshot import PAUSE_S, SnapshotReader
 from crescando.roles.client.tracking.reassembly import answers_of
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
@@ -231,10 +232,10 @@ def test_an_attempt_that_takes_too_long_is_made_again_with_more_patience() -> No
     desk = connected(ROUTER)
     ask(desk, 100)
 
-    assert not asked(desk.pass_time(PATIENCE_S * 0.99))
-    assert len(numbers(desk.pass_time(PATIENCE_S * 0.02))) == 1
-    assert not asked(desk.pass_time(PATIENCE_S * 1.5))
-    assert len(numbers(desk.pass_time(PATIENCE_S * 0.6))) == 1
+    assert not asked(desk.pass_time(TIMEOUT_S * 0.99))
+    assert len(numbers(desk.pass_time(TIMEOUT_S * 0.02))) == 1
+    assert not asked(desk.pass_time(TIMEOUT_S * 1.5))
+    assert len(numbers(desk.pass_time(TIMEOUT_S * 0.6))) == 1
 
 
 @pytest.mark.parametrize("how", ["refused", "unanswered"])
@@ -244,14 +245,14 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
     begin_s = desk.now_s
 
     while desk.outcome(100) is None:
-        assert desk.now_s <= begin_s + 2 * LIFE_S
+        assert desk.now_s <= begin_s + 2 * DEADLINE_S
         desk.tell(ROUTER, Quorum(True))
         if how == "refused":
             refuse(desk, *numbers(output))
         output = desk.pass_time(RETRY_S * 20)
 
     assert isinstance(desk.outcome(100), ReadLostError)
-    assert desk.now_s >= begin_s + LIFE_S
+    assert desk.now_s >= begin_s + DEADLINE_S
     assert desk.core.n_in_flight == 0
     assert not asked(desk.pass_time(1.0))
 
@@ -259,10 +260,10 @@ def test_a_read_that_nobody_can_answer_is_not_asked_again_for_ever(how: str) -> 
 def test_the_core_wakes_for_what_is_due_and_not_for_what_nobody_can_take() -> None:
     desk = Desk()
     output = ask(desk, 100)
-    assert output.wake_at_s == pytest.approx(desk.now_s + PATIENCE_S)
+    assert output.wake_at_s == pytest.approx(desk.now_s + TIMEOUT_S)
 
     desk.multicast.lead = None
-    desk.now_s += 2 * PATIENCE_S
+    desk.now_s += 2 * TIMEOUT_S
     output = desk.flush()
 
     assert output.wake_at_s is None or output.wake_at_s > desk.now_s
@@ -474,7 +475,7 @@ def test_the_error_survives_pickling() -> None:
 def story(seed: int, *, is_alone: bool, monkeypatch: pytest.MonkeyPatch) -> tuple[object, ...]:
     """Let answers to many reads come in any order, whole and in parts, now and then twice or of the past."""
     if is_alone:
-        monkeypatch.setattr(SnapshotReads, "on_rows", lambda _, rows: ([], list(answers_of(rows))))
+        monkeypatch.setattr(SnapshotReader, "on_rows", lambda _, rows: ([], list(answers_of(rows))))
     rng = random.Random(seed)
     desk = Desk()
     tokens = list(range(100, 112))
@@ -516,9 +517,9 @@ def test_who_answers_slowly_is_not_asked_ever_more() -> None:
     for token in range(100, 130):
         output, due = ask(desk, token), list[tuple[float, int]]()
         while desk.outcome(token) is None:
-            due += [(desk.now_s + 3 * PATIENCE_S, number) for number in numbers(output)]
+            due += [(desk.now_s + 3 * TIMEOUT_S, number) for number in numbers(output)]
             n_attempts += len(numbers(output))
-            output = desk.pass_time(0.05 * PATIENCE_S)
+            output = desk.pass_time(0.05 * TIMEOUT_S)
             for _, number in [each for each in due if each[0] <= desk.now_s]:
                 desk.tell(S0, rows(-number, (FULL_RING,), 1, at=70))
             due = [each for each in due if each[0] > desk.now_s]
