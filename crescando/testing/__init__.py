@@ -1,7 +1,7 @@
-"""Deterministic simulation, model checking and conformance suites.
+"""Deterministic simulation and conformance suites.
 
 Entry point: `simulation.run_seed` and `conformance`.
-Reading order: harness, checks, ordering, simulation, modelcheck.
+Reading order: harness, checks, ordering, simulation.
 """
 
 from crescando._moved import old_names

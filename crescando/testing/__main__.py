@@ -47,7 +47,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
     if given.command == "soak-elastic":
         matrix = soak_matrix(given.rounds, engine=small_engine, workers=given.workers)
         print(matrix.table())
-        # A step that nobody reached is no evidence, and too few rounds are none either.
+        # A stage at which no process crashed is untested, so too few rounds also fail.
         return int(bool(matrix.failing or matrix.bare))
     if given.command == "shrink":
         return _shrink(given.world, given.seed)
@@ -86,7 +86,7 @@ def _at_least_one(text: str) -> int:
 
 
 class _TellingWorld(OrderWorld):
-    """Prints messages and faults as they come; it schedules nothing, so that the run is the same."""
+    """Prints messages and faults as they occur. It schedules no events, so the run is unchanged."""
 
     def __init__(self, seed: int, *, scenario: Scenario) -> None:
         super().__init__(seed, scenario=scenario)
@@ -107,7 +107,7 @@ def _replay_in_full(seed: int, *, messages: bool) -> int:
     try:
         run_order(world, faults)
     finally:
-        # Of a run that breaks down it says how far it came.
+        # Print the trace even if the run raised.
         print("\n".join(describe_trace(world.trace)))
     verdict = judge_world(world, faults)
     print(describe_verdict(verdict))
@@ -115,6 +115,6 @@ def _replay_in_full(seed: int, *, messages: bool) -> int:
 
 
 if __name__ == "__main__":
-    # Simulated processes warn of what is done to them.
+    # Injected faults make the simulated processes log warnings.
     logging.disable(logging.WARNING)
     sys.exit(main())

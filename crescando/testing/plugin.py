@@ -20,7 +20,7 @@ from crescando.testing.harness.transcript import describe_verdict
 from crescando.testing.ordering.run import draw_order_faults, run_order_seed
 
 SEEDS = 50
-"""How many seeds a test runs if it does not say."""
+"""Number of seeds for a test without the marker."""
 
 SimulateOrder = Callable[[Scenario], int]
 
@@ -50,7 +50,7 @@ def simulate_order(request: pytest.FixtureRequest) -> Iterator[SimulateOrder]:
 
 
 def simulate(seeds: range, scenario: Scenario) -> int:
-    """Run seeds, and fail with the first one that goes wrong."""
+    """Run the seeds and return the number of messages ordered; fail the test at the first violation."""
     run = partial(attempt, partial(run_order_seed, scenario=scenario), draw_order_faults)
     n_messages = 0
     for seed in seeds:

@@ -1,4 +1,4 @@
-"""The worlds that can be run by name: how a seed of each is run, and what it is known to meet."""
+"""The simulated worlds that ``python -m crescando.testing --world`` can run."""
 
 from __future__ import annotations
 
@@ -31,17 +31,16 @@ from crescando.testing.simulation.transactions import (
 
 @dataclass(frozen=True, slots=True)
 class Known:
-    """A world by name.
+    """How to run one world, and the coverage that a long soak of it must reach.
 
     Attributes
     ----------
-    run : Run
-    draw : Draw
-        Gives the schedule that `run` follows by itself.
+    draw : DrawFaults
+        Returns the fault schedule that `run` uses by default.
     kinds, situations : tuple of str
-        Faults and rare situations that a long soak must meet often enough.
+        Counters of faults and of rare situations that must reach a minimum.
     share : str
-        The count whose share of seeds must be large, if there is one.
+        A counter that must be non-zero in a minimum share of the seeds; empty for none.
     """
 
     run: Run
@@ -51,33 +50,32 @@ class Known:
     share: str = ""
 
     def attempt(self, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
-        """Run a seed; one that breaks down altogether has a verdict too."""
+        """Run a seed, reporting an exception as a violation."""
         return attempt(self.run, self.draw, seed, faults=faults)
 
 
 def run_cluster_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
-    """Run a seed of a whole cluster with the scan engine, judged by the Config's scalar methods."""
+    """Run a seed of a cluster with a fixed ring."""
     return run_seed(seed, engine=small_engine, faults=None if faults is None else list(faults))
 
 
 def draw_cluster_faults(seed: int) -> list[Fault]:
-    """Give the schedule of a seed, which is drawn after what the cluster itself needs."""
+    """Return a seed's fault schedule. Building the cluster first advances the generator as a run does."""
     return draw_faults(SimulatedCluster(seed, engine=small_engine).rng, span_s=SPAN_S)
 
 
 def run_changing_seed(seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
-    """Run a seed of a cluster that grows, shrinks and heals."""
     return run_elastic_seed(seed, engine=small_engine, faults=faults)
 
 
 def draw_changing_faults(seed: int) -> list[Fault]:
-    """Give the schedule of a seed, which is drawn after what the cluster itself needs."""
+    """Return a seed's fault schedule. Building the cluster first advances the generator as a run does."""
     world = ElasticCluster(seed, engine=small_engine)
     return draw_elastic_faults(world.rng, span_s=SPAN_S, kinds=ELASTIC_KINDS)
 
 
 def small_engine() -> ScanEngine:
-    """Make an engine whose blocks are small, and which defers the scans of all but tiny tables."""
+    """Return an engine with small blocks that defers the scans of all but tiny tables."""
     return ScanEngine(block_rows=8, long_rows=16)
 
 

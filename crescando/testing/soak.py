@@ -1,8 +1,7 @@
-"""Many seeds in several processes, and what they add up to.
+"""Run many seeds in worker processes and summarise their verdicts.
 
-A soak passes if no seed has a violation and, once it is long enough, if it has
-met every kind of fault and every rare situation often enough: a checker that
-was never put to the test proves nothing.
+A soak passes if no seed has a violation. A long soak must also reach every kind of fault and every rare
+situation often enough, since a checker that is never exercised proves nothing.
 """
 
 from __future__ import annotations
@@ -23,29 +22,27 @@ from crescando.testing.runs import WORLDS
 SEEDS_A_TASK = 25
 
 SHOWN_MAX = 40
-"""Failing seeds that a summary names."""
+"""Maximum number of failing seeds listed in a summary."""
 
 BOUNDS_FROM_SEEDS = 20_000
-"""A soak of at least so many seeds must meet everything often enough."""
+"""The coverage minimums below apply from this number of seeds."""
 
 FAULTS_MIN = 1_000
 SITUATIONS_MIN = 200
 SHARE_MIN = 0.30
-"""Of seeds in which a fault falls into a change of the routers' membership."""
+"""Minimum share of seeds with a fault during a change of the routers' membership."""
 
 
 @dataclass(slots=True)
 class Tally:
-    """The sum of many verdicts.
+    """The totals of many verdicts.
 
     Attributes
     ----------
-    counted : Counter
-        What all verdicts counted, added up.
     seeds_with : Counter
-        In how many seeds each thing happened at all.
-    violations : dict of int to list of str
-        Per failing seed.
+        The number of seeds in which each counter was non-zero.
+    violations : dict
+        The first violations of each failing seed.
     """
 
     n_seeds: int = 0
@@ -55,7 +52,6 @@ class Tally:
     violations: dict[int, list[str]] = field(default_factory=dict)
 
     def add(self, verdict: Verdict) -> None:
-        """Take a verdict in."""
         self.n_seeds += 1
         self.virtual_s += verdict.virtual_s
         self.counted.update(verdict.counted)
@@ -64,7 +60,6 @@ class Tally:
             self.violations[verdict.seed] = verdict.violations[:5]
 
     def merge(self, other: Tally) -> None:
-        """Take another tally in."""
         self.n_seeds += other.n_seeds
         self.virtual_s += other.virtual_s
         self.counted.update(other.counted)
@@ -73,7 +68,7 @@ class Tally:
 
 
 def tally_seeds(run: Callable[[int], Verdict], seeds: range) -> Tally:
-    """Run seeds one after the other."""
+    """Run seeds sequentially in this process."""
     logging.disable(logging.WARNING)
     tally = Tally()
     for seed in seeds:
@@ -82,7 +77,7 @@ def tally_seeds(run: Callable[[int], Verdict], seeds: range) -> Tally:
 
 
 def soak(world: str, seeds: range, *, workers: int = 2, progress: TextIO | None = None) -> Tally:
-    """Run seeds of one of `WORLDS` in worker processes, telling on standard error how far it is."""
+    """Run seeds of one of `WORLDS` in worker processes, reporting progress on standard error."""
     progress = progress or sys.stderr
     total = Tally()
     begun_s = time.monotonic()
@@ -110,7 +105,7 @@ def _parts(seeds: range) -> Iterator[range]:
 
 
 def shortfalls(world: str, tally: Tally) -> list[str]:
-    """Say what a long soak has met too rarely; nothing of a short one."""
+    """List the coverage minimums that a long soak missed. A short soak has none."""
     if tally.n_seeds < BOUNDS_FROM_SEEDS:
         return []
     known = WORLDS[world]
@@ -126,7 +121,7 @@ def shortfalls(world: str, tally: Tally) -> list[str]:
 
 
 def summary(world: str, tally: Tally) -> str:
-    """Give the text that a soak ends with."""
+    """Return the final report of a soak."""
     known = WORLDS[world]
     lines = [f"{tally.n_seeds} seeds, {tally.virtual_s / 3600:.1f} simulated hours"]
     for title, names in (("faults", known.kinds), ("situations", known.situations)):

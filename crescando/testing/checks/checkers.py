@@ -1,8 +1,8 @@
-"""Checkers over a recorded run: Correct Routing, Quiescence, durability, isolation.
+"""Check a recorded run for correct routing, quiescence and correct results.
 
-Each gives the violations it finds as sentences; none found means none given.
-The predicates and their names are those of RB13, Appendix 1 (§9.1.2), and
-EC11 §4.6. `Q` is the judge's own computation of the m-seq.
+Each checker returns a description of every violation. `log` is the reference m-seq (see `judge`), called Q in
+the papers. The properties and their names follow RB13, Appendix 1 (§9.1.2), and EC11 §4.6. A process is
+*correct* if it is alive and was never declared failed.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ Violations = list[str]
 
 
 def check_agreement(trace: Trace) -> Violations:
-    """All routers learned the same value in the same instance, in order, without gaps."""
+    """Check that all routers learned the same values, in order, with gaps only at snapshots."""
     found: Violations = []
     chosen: dict[int, bytes] = {}
     for router, learned in trace.learned.items():
@@ -41,7 +41,7 @@ def check_agreement(trace: Trace) -> Violations:
 
 
 def check_order(trace: Trace, q: Judgement) -> Violations:
-    """Valid, gap-free and submit-ordered: Q holds what was submitted, in causal order."""
+    """Check *valid*, *gap-free* and *submit-ordered*: the log holds submitted messages in causal order."""
     found: Violations = []
     submitted: dict[tuple[ProcessId, int], tuple[Message, int]] = {}
     for record in trace.submitted:
@@ -70,7 +70,7 @@ def check_order(trace: Trace, q: Judgement) -> Violations:
 
 
 def check_delivery(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Violations:
-    """Minimal, complete and delivery-ordered, each delivery against the judge's destset and scope."""
+    """Check *minimal*, *complete* and *delivery-ordered* against the expected destsets and scopes."""
     found: Violations = []
     by_position: dict[int, Appended] = {appended.position: appended for appended in q.appended}
     for process, delivered in trace.delivered.items():
@@ -105,7 +105,7 @@ def check_delivery(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Vi
 
 
 def check_scopes(q: Judgement) -> Violations:
-    """The scopes of each data message are disjoint and cover its ranges."""
+    """Check that the scopes of each data message are disjoint and cover its ranges."""
     found: Violations = []
     for appended in q.appended:
         if appended.destinations is None or appended.message.kind is MessageKind.CONFIG:
@@ -125,7 +125,7 @@ def check_scopes(q: Judgement) -> Violations:
 
 
 def check_liveness(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Violations:
-    """Terminated and quiescent: all of a correct sender is in Q, and it knows what became of it."""
+    """Check *terminated* and *quiescent*: a correct sender's messages are logged and get an outcome."""
     found: Violations = []
     in_q = {(appended.message.sender, appended.message.number) for appended in q.appended}
     for record in trace.submitted:
@@ -142,7 +142,7 @@ def check_liveness(trace: Trace, q: Judgement, *, correct: set[ProcessId]) -> Vi
 
 
 def check_verdicts(trace: Trace, q: Judgement) -> Violations:
-    """What senders were told is what happened: nothing void or refused is acknowledged."""
+    """Check the verdicts that senders received: no void or refused message is acknowledged."""
     found: Violations = []
     by_number = {(a.message.sender, a.message.number): a for a in q.appended}
     holders: dict[int, set[ProcessId]] = {}
@@ -179,12 +179,9 @@ def check_outcomes(
     outcomes: Mapping[tuple[ProcessId, int], ReadOutcome | WriteOutcome | Exception],
     steps: Mapping[tuple[ProcessId, int], Step],
 ) -> tuple[Violations, Model]:
-    """Every answer equals the model executing Q one operation at a time.
+    """Check each result against the model, which executes the log serially; also return the final model.
 
-    Parameters
-    ----------
-    outcomes, steps : mapping of (client, token)
-        What each operation gave, and what it meant.
+    `outcomes` and `steps` map (client, token) to an operation's result and to its model step.
     """
     found: Violations = []
     model = Model()
@@ -234,17 +231,14 @@ def check_acknowledgements(
     outcomes: Mapping[tuple[ProcessId, int], ReadOutcome | WriteOutcome | Exception],
     held: Callable[[int, ProcessId], tuple[KeyRange, ...]],
 ) -> Violations:
-    """What users were told, beside answers, is what happened.
+    """Check the status that clients reported for each operation against the log.
 
-    Told *stable*: it is in Q, and every destination of a write has delivered
-    it or is suspected. Told *applied no*: it is refused or not in Q. Told
-    *applied yes*, though its count is unknown: it is in Q and was routed. Told
-    *lost*: some scope of it was delivered by nobody who was to hold it and was not suspected later.
+    - *Stable*: it is in the log, and every destination of a write delivered it or is suspected.
+    - *Applied no*: it was refused or is not in the log.
+    - *Applied yes*, with an unknown count: it is in the log and was routed.
+    - *Lost*: for some part of its scopes, no unsuspected holder delivered it.
 
-    Parameters
-    ----------
-    held : callable
-        Gives what a process owns or is to own at a position.
+    `held` returns the ranges that a process owns or is receiving at a position.
     """
     found: Violations = []
     by_number = {(a.message.sender, a.message.number): a for a in q.appended}
@@ -275,7 +269,7 @@ def check_acknowledgements(
 def check_verdict_of(
     key: tuple[ProcessId, int], error: OperationError, appended: Appended | None
 ) -> Violations:
-    """What an error says of an operation's effect is what became of it; `appended` is its place in Q."""
+    """Check an error's `applied` field against the operation's log entry, which is None if it has none."""
     if appended is None or appended.destinations is None:
         return (
             [f"{key} failed with {error!r}, but is not in the log or was refused"]
@@ -294,7 +288,7 @@ def _is_lost(
     suspected: Set[ProcessId],
 ) -> bool:
     destinations = appended.destinations or {}
-    # Whoever was suspected may have delivered it, and nobody has been told.
+    # A suspected process may have delivered the write without confirming it.
     delivered = destinations.keys() & holders.get(appended.position, set()) - suspected
     has = sorted(arc for process in delivered for arc in held(appended.position, process))
     for scope in destinations.values():
@@ -309,7 +303,7 @@ def _is_lost(
 
 
 def interpret(workload: Workload, appended: Appended) -> Step | None:
-    """Give the workload's step that an appended message carries, or the end of a load that it is."""
+    """Return the model step of a log entry, or None if it is neither a workload operation nor a load's end."""
     message = appended.message
     shown = workload.shown.get((message.sender, message.number))
     if shown is not None or appended.destinations is None or message.kind is MessageKind.CONFIG:

@@ -1,8 +1,7 @@
-"""The judge of `Groups`: the same rules told a second time, over plain dicts and by search.
+"""An independent implementation of the `Groups` Config, used as its test oracle.
 
-Rules of the file: it shares no code with the Config that it judges, not even
-the decoding of messages; where the Config computes, this looks through all
-cases.
+It shares no code with `Groups`, not even message decoding, and searches exhaustively where `Groups`
+calculates.
 """
 
 from __future__ import annotations
@@ -19,25 +18,25 @@ from crescando.types import RING_MAX, KeyRange, MessageKind, ProcessId, Scope
 
 @dataclass(frozen=True)
 class View:
-    """Who is where, and whether everyone is told of changes."""
+    """The group of each process, and whether all processes are notified of every change."""
 
     n_groups: int
     where: Mapping[ProcessId, int]
     tells_all: bool = True
 
     def of_group(self, group: int) -> list[ProcessId]:
-        """Give the members of a group, ascending."""
+        """Return the members of a group, sorted."""
         return sorted(process for process, at in self.where.items() if at == group)
 
 
 def view_of(groups: Sequence[Sequence[ProcessId]], *, tells_all: bool = True) -> View:
-    """Turn groups into a view."""
+    """Build the view of the given groups."""
     where = {process: i for i, group in enumerate(groups) for process in group}
     return View(len(groups), where, tells_all)
 
 
 class GroupsTwin:
-    """A `crescando.testing.checks.judge.Judge` over `View`."""
+    """A `crescando.testing.checks.judge.Judge` over `GroupsView`."""
 
     def is_member(self, view: View, process: ProcessId) -> bool:
         return process in view.where
@@ -62,7 +61,7 @@ class GroupsTwin:
         return view if after is None else after
 
     def _outcome(self, view: View, message: Message) -> View | None:
-        """Give the view after a message, or None if it is refused."""
+        """Return the view after a configuration message, or None if it is refused."""
         try:
             body: Any = msgspec.msgpack.decode(message.payload)
         except msgspec.MsgspecError:
@@ -102,7 +101,7 @@ def _process(raw: Sequence[Any]) -> ProcessId:
 
 
 def _parts(ranges: Scope, members: list[ProcessId], process: ProcessId) -> Scope:
-    """Cut ranges at the borders of all parts, and keep the pieces that lie in the process's own."""
+    """Split the ring evenly among `members`, and return the process's part of `ranges`."""
     n = len(members)
     borders = [part * (RING_MAX + 1) // n for part in range(n + 1)]
     mine: list[KeyRange] = []

@@ -1,12 +1,8 @@
-"""What engines hold at random positions, against what the order says that they ought to hold.
+"""Sample the contents of engines during a run, and check the samples against the log afterwards.
 
-Rules of the file: a sample is taken between two cycles, when an engine has
-executed exactly what lies at or below one position. It is judged afterwards, from
-the order alone: the rows of everything its process owns at that position, and
-of whatever else the engine says it holds, are those of the model, each of them
-once, and their digests are those of the model's rows. So digests are equal on
-all owners at every position that was looked at, and no range of the ring is
-without its rows on whoever is to serve it.
+A sample is taken between two cycles, when the engine has executed exactly the operations up to one position.
+The engine must then hold every range that its process owns, and each range that it holds must have the
+model's rows, each once, and the model's digest. Hence all replicas agree at every sampled position.
 """
 
 from __future__ import annotations
@@ -27,7 +23,7 @@ from crescando.testing.checks.workload import Model, Row, Workload
 from crescando.types import KeyRange, ProcessId
 
 _TYPES = ((DataType.INT64, np.int64), (DataType.INT64, np.int64), (DataType.INT32, np.int32))
-"""Of the columns of `workload.SCHEMA`."""
+"""The column types of `workload.SCHEMA`."""
 
 
 _LOOKER = ProcessId("client", "looker", 1)
@@ -35,21 +31,20 @@ _LOOKER = ProcessId("client", "looker", 1)
 
 @dataclass(frozen=True, slots=True)
 class Sample:
-    """What one engine held.
+    """The contents of one engine.
 
     Attributes
     ----------
-    process : ProcessId
     position : int
-        Up to which it had executed.
-    arcs : tuple of KeyRange
-        What it says it holds.
+        The log position up to which it had executed.
+    ranges : tuple of KeyRange
+        The key ranges that it was configured to hold.
     rows : tuple of Row
-        Ascending; one that is there twice comes twice.
+        The rows in those ranges, sorted, including duplicates.
     digests : tuple of bytes
-        Of each arc.
+        One per range.
     n_rows : int
-        All rows it has, wherever they lie.
+        Its total number of rows, including any outside those ranges.
     """
 
     process: ProcessId
@@ -63,7 +58,7 @@ class Sample:
 def sample(
     process: ProcessId, position: int, engine: Engine, arcs: Sequence[KeyRange], workload: Workload
 ) -> Sample:
-    """Look at an engine that holds some arcs."""
+    """Read the rows and digests of the given ranges."""
     table = workload.schema.id
     rows = answered(engine, workload, arcs)
     digests = tuple(engine.digest(table, arc) for arc in arcs)
@@ -72,7 +67,7 @@ def sample(
 
 
 def answered(engine: Engine, workload: Workload, arcs: Sequence[KeyRange]) -> tuple[Row, ...]:
-    """Give what an engine answers to a read of everything in some arcs, ascending."""
+    """Return an engine's rows in the given ranges, sorted."""
     operation = Operation(1 << 62, _LOOKER, 1, workload.shapes["read_all"], (), tuple(arcs))
     rows: list[Row] = []
     for results in engine.execute([operation]):
@@ -84,7 +79,7 @@ def answered(engine: Engine, workload: Workload, arcs: Sequence[KeyRange]) -> tu
 def check_samples(
     q: Judgement, workload: Workload, layouts: Layouts, samples: Sequence[Sample]
 ) -> Violations:
-    """Every engine held what its process owned, and what else it said, exactly as the model has it."""
+    """Replay the log on the model and compare each sample at its position."""
     found: Violations = []
     model = Model()
     waiting = sorted(samples, key=lambda each: (each.position, each.process), reverse=True)
@@ -120,7 +115,7 @@ def _check(taken: Sample, workload: Workload, layouts: Layouts, model: Model) ->
 
 
 def rows_in(model: Model, workload: Workload, ranges: Sequence[KeyRange]) -> tuple[Row, ...]:
-    """Give the model's rows in some ring ranges, ascending."""
+    """Return the model's rows in the given ranges, sorted."""
     return tuple(
         sorted(
             (key, *values)
@@ -131,7 +126,7 @@ def rows_in(model: Model, workload: Workload, ranges: Sequence[KeyRange]) -> tup
 
 
 def digest_of(rows: Sequence[Row]) -> bytes:
-    """Give the digest that an engine with these rows has."""
+    """Return the digest that an engine with these rows must have."""
     columns = list(zip(*rows, strict=True)) or [(), (), ()]
     return digest_columns(
         tuple(

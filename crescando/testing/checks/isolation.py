@@ -1,9 +1,8 @@
-"""What snapshot and basic reads of a run must show, beside the rows of their own positions.
+"""Check the results and freshness of snapshot and basic reads, which bypass the log.
 
-Rules of the file: nothing of the read path is taken for granted. When a user
-asks, it is noted what the session and anybody else had been told by then; the
-answer is compared, part by part, with the model at the position that it names, and that
-position with what was noted.
+The checker does not rely on the read path. When a read is submitted, the simulation records the positions
+that clients have seen. Afterwards each part of the result is compared with the model at the position that it
+reports, and that position with the recorded ones.
 """
 
 from __future__ import annotations
@@ -27,16 +26,15 @@ Outcome = ReadOutcome | WriteOutcome | Exception
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What was known when a read outside the order was asked for.
+    """Lower bounds on a read's position, recorded when it was submitted.
 
     Attributes
     ----------
-    isolation : str
     seen : int
-        The highest position that its session had been told.
-    told : int
-        The highest position that it must not be behind: of a snapshot read what any client had been
-        told, of a basic read what any had been told a lease before.
+        The highest position that its own session had seen.
+    seen_by_any : int
+        The highest position that any client had seen: at that time for a snapshot read, and one lease earlier
+        for a basic read.
     """
 
     isolation: Isolation
@@ -46,28 +44,28 @@ class Asked:
 
 @dataclass(slots=True)
 class Told:
-    """The highest position that any client had been told, and since when."""
+    """The highest position that any client has seen, as a function of time."""
 
     highest: int = -1
     _times_s: list[float] = field(default_factory=list)
     _positions: list[int] = field(default_factory=list)
 
     def tell(self, position: int, now_s: float) -> None:
-        """Note that a client is told of a position."""
+        """Record that a client has seen a position."""
         if position > self.highest:
             self.highest = position
             self._times_s.append(now_s)
             self._positions.append(position)
 
     def by(self, when_s: float) -> int:
-        """Give the highest position that had been told by a time."""
+        """Return the highest position seen by a time, or -1."""
         at = bisect_right(self._times_s, when_s) - 1
         return self._positions[at] if at >= 0 else -1
 
 
 @dataclass(frozen=True, slots=True)
 class _Shown:
-    """A part of an answer: the rows of some ring ranges at one position; None for those of all."""
+    """The part of a result that was read at one position. A `scope` of None means the whole result."""
 
     key: Key
     at: int
@@ -84,17 +82,13 @@ def check_direct_reads(
     asked: Mapping[Key, Asked],
     numbers: Mapping[Key, int],
 ) -> Violations:
-    """Every part of every such read equals the model at its position, which lies behind what was known.
+    """Check that each part of each read equals the model at its position, and is fresh enough.
 
-    *Its session*: nothing it had seen and none of its earlier writes is missing
-    (monotonic reads, read your writes). *Anybody*: nothing that anybody had been
-    told before is missing, so that a client may tell another what it read; of basic reads
-    that holds for what was told a lease before.
+    A read must include everything that its session has seen or written (monotonic reads, read your writes).
+    It must also include everything that any client had seen before it was submitted, or for a basic read, one
+    lease before.
 
-    Parameters
-    ----------
-    numbers : mapping of (client, token)
-        The message number of each operation that was ordered.
+    `numbers` maps each logged operation to its message number.
     """
     found: Violations = []
     shown = [
@@ -134,7 +128,7 @@ def _parts_of(key: Key, outcome: ReadOutcome) -> Iterator[_Shown]:
 
 
 def _is_unknown(outcome: Outcome | None) -> bool:
-    """Whether a session was told that nobody knows what became of a write, which may come to pass yet."""
+    """Return whether a write failed without confirmation that it was applied; it may be logged later."""
     return isinstance(outcome, Exception) and not isinstance(outcome, CountUnknownError)
 
 
@@ -177,7 +171,7 @@ def _lies_in(workload: Workload, row: Row, scope: Scope | None) -> bool:
 def _written(
     q: Judgement, steps: Mapping[Key, Step], numbers: Mapping[Key, int]
 ) -> dict[ProcessId, list[tuple[int, int]]]:
-    """Give each client's writes that took effect: token and position."""
+    """Return the token and position of each client's routed writes."""
     positions = {
         (appended.message.sender, appended.message.number): appended.position
         for appended in q.appended

@@ -57,32 +57,31 @@ class ConfigJudge:
 
 @dataclass(frozen=True, slots=True)
 class Appended:
-    """One message of Q."""
+    """One message of the reference log."""
 
     position: int
     message: Message
     destinations: Mapping[ProcessId, Scope] | None
-    """None: refused."""
+    """None if the message was refused."""
     shared: bytes
 
 
 @dataclass(slots=True)
 class Judgement:
-    """Q, and facts about it.
+    """The reference m-seq, with statistics.
 
     Attributes
     ----------
-    appended : list of Appended
     suspected : dict of ProcessId to int
-        Position at which each process was declared failed (or left).
+        The position at which each process was declared failed or left.
     mixed_batches : int
-        Instances that hold a configuration message beside other messages.
+        The number of instances with a configuration message and other messages.
     void, gaps, duplicates : int
-        Messages that were skipped, and why.
+        The number of messages skipped for each reason.
     gap_instances : set of int
-        Where messages were skipped because lower numbers of their sender are missing.
+        The instances in which a message was skipped because an earlier one of its sender is missing.
     view : Any
-        The judge's view after everything.
+        The judge's view after the last message.
     """
 
     appended: list[Appended] = field(default_factory=list)
@@ -96,7 +95,7 @@ class Judgement:
 
 
 def judge_order(learned: list[tuple[int, Batch | None]], view: Any, judge: Judge) -> Judgement:
-    """Compute Q from learned batches, one message at a time."""
+    """Compute the reference log from learned batches, one message at a time."""
     result = Judgement()
     high: dict[ProcessId, int] = {}
     for instance, batch in learned:

@@ -1,7 +1,6 @@
-"""Who owns which range at which position of a run, and what became of each change of that.
+"""Reconstruct the Config at every log position, and the outcome of each ring change.
 
-Rules of the file: the configurations are those that the agreed order gives when
-it is read one message after the other; no process of the run is asked.
+Only the reference log is used, never the state of a simulated process.
 """
 
 from __future__ import annotations
@@ -22,16 +21,14 @@ from crescando.types import KeyRange, MessageKind, ProcessId
 
 @dataclass(slots=True)
 class Fate:
-    """What became of one change of the keyspace.
+    """The lifetime of one ring change.
 
     Attributes
     ----------
     change : Change
-        As it began.
-    began : int
-        Position.
-    ended, dropped : int or None
-        Position; both None while it is under way.
+        Its initial state.
+    began, ended, dropped : int or None
+        Log positions. `ended` and `dropped` are both None while it is in progress.
     """
 
     change: Change
@@ -41,27 +38,27 @@ class Fate:
 
     @property
     def kind(self) -> str:
-        """Which transformation it is."""
+        """The name of the transformation, such as ``expand``."""
         return type(self.change.transformation).__name__.lower()
 
     @property
     def is_open(self) -> bool:
-        """Whether it is under way."""
+        """Whether it is in progress."""
         return self.ended is None and self.dropped is None
 
 
 @dataclass(frozen=True, slots=True)
 class Layouts:
-    """The configuration at every position.
+    """The Config at every log position.
 
     Attributes
     ----------
     positions : tuple of int
-        Where it changed, ascending; the first is -1.
+        The positions at which it changed, ascending; the first is -1.
     configs : tuple of Rubberband
-        What is in force from there on.
-    fates : tuple of Fate
-        Of every change, in the order in which they began.
+        The Config in effect from each of those positions.
+    changes : tuple of ChangeRecord
+        All ring changes, in the order in which they began.
     """
 
     positions: tuple[int, ...]
@@ -70,21 +67,21 @@ class Layouts:
 
     @property
     def last(self) -> Rubberband:
-        """The configuration at the end."""
+        """The final Config."""
         return self.configs[-1]
 
     def at(self, position: int) -> Rubberband:
-        """Give the configuration behind the message at a position."""
+        """Return the Config after the message at a position."""
         return self.configs[bisect_right(self.positions, position) - 1]
 
     def held(self, position: int, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give what a process owns at a position, and what it is sent the writes of since it is to own it."""
+        """Return the ranges that a process owns or is receiving at a position."""
         config = self.at(position)
         return (*config.owned_arcs(process), *receiving(config, process))
 
 
 def layouts_of(q: Judgement, genesis: Rubberband) -> Layouts:
-    """Read the configurations from an order."""
+    """Apply the log's configuration messages to the initial Config."""
     positions, configs = [-1], [genesis]
     fates: list[Fate] = []
     for appended in q.appended:
@@ -108,7 +105,7 @@ def layouts_of(q: Judgement, genesis: Rubberband) -> Layouts:
 
 
 def _follow(under_way: Sequence[Fate], ring: Ring, after: Rubberband, position: int) -> None:
-    """Note which changes end or are dropped at a message; the first of them give the ring after it."""
+    """Mark the changes that a message removed: the first ones, which yield the new ring, have ended."""
     kept = {change.id for change in after.changes}
     gone = [fate for fate in under_way if fate.change.id not in kept]
     n_ended = 0
@@ -122,7 +119,7 @@ def _follow(under_way: Sequence[Fate], ring: Ring, after: Rubberband, position: 
 
 
 def receiving(config: Rubberband, process: ProcessId) -> tuple[KeyRange, ...]:
-    """Give what a process is sent the writes of since it is to own it."""
+    """Return the ranges that are being transferred to a process, whose writes it already receives."""
     return tuple(
         piece
         for change in config.changes
@@ -133,7 +130,7 @@ def receiving(config: Rubberband, process: ProcessId) -> tuple[KeyRange, ...]:
 
 
 def joined(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
-    """Give ranges as few disjoint ones, ascending."""
+    """Return the union of ranges as sorted, disjoint ranges."""
     found: list[KeyRange] = []
     for low, high in sorted(ranges):
         if found and found[-1].high + 1 >= low:
@@ -144,7 +141,7 @@ def joined(ranges: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
 
 
 def outside(ranges: Iterable[KeyRange], covering: Sequence[KeyRange]) -> Iterator[KeyRange]:
-    """Give the parts of some ranges that lie in none of others."""
+    """Yield the parts of `ranges` that are not in `covering`."""
     held = joined(covering)
     for low, high in joined(ranges):
         for a, b in held:

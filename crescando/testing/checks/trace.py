@@ -1,8 +1,7 @@
-"""What happened in a simulated run, recorded at the borders of the layers.
+"""Record a simulated run for the checkers.
 
-Recorders wrap the two interfaces that a run is judged by: the multicast end
-point of each application process, and the atomic broadcast of each router. The
-cores inside are the very ones that run embedded and over a network.
+Recorders wrap two interfaces of the production cores: the multicast endpoint of each application process and
+the atomic broadcast of each router.
 """
 
 from __future__ import annotations
@@ -25,7 +24,7 @@ from crescando.types import ProcessId, Scope
 
 @dataclass(frozen=True, slots=True)
 class Submitted:
-    """A process submitted messages, having delivered up to a position."""
+    """A submission, and the highest position that its sender had delivered before it."""
 
     process: ProcessId
     batch: Submission
@@ -34,7 +33,7 @@ class Submitted:
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """A process delivered one message."""
+    """One message delivered by one process."""
 
     process: ProcessId
     position: int
@@ -46,20 +45,16 @@ class Delivered:
 
 @dataclass(slots=True)
 class Trace:
-    """Everything a run's checkers need.
+    """The recorded events of a run.
 
     Attributes
     ----------
-    submitted : list of Submitted
-        In the order of submission.
-    delivered : dict of ProcessId to list of Delivered
-    stable : dict of ProcessId to dict of int to str
-        What each sender was told per number: ``stable`` or a verdict.
-    expelled : dict of ProcessId to ExpelledEvent
-    learned : dict of ProcessId to list of (int, Batch or None)
-        Per router, in order.
-    installed : dict of ProcessId to list of int
-        Snapshots a router took over, by instance.
+    stable : dict
+        For each sender and message number, the outcome that it received: ``stable`` or a verdict.
+    learned : dict
+        For each router, the instances and values that it learned, in order.
+    installed : dict
+        For each router, the instances of the snapshots that it installed.
     """
 
     submitted: list[Submitted] = field(default_factory=list)
@@ -70,7 +65,7 @@ class Trace:
     installed: dict[ProcessId, list[int]] = field(default_factory=dict)
 
     def digest(self) -> str:
-        """Give a digest of the whole run, to compare two runs of one seed."""
+        """Return a digest of the decisions, deliveries and outcomes, to compare two runs of one seed."""
         state = hashlib.blake2b(digest_size=16)
         for router in sorted(self.learned):
             state.update(str(router).encode())
@@ -85,7 +80,7 @@ class Trace:
 
 
 class RecordedMulticast:
-    """A multicast end point with a recorder around it; a `Multicast`."""
+    """A `Multicast` that records the submissions and events of another."""
 
     def __init__(self, me: ProcessId, inner: Multicast, trace: Trace) -> None:
         self.me = me
@@ -120,7 +115,7 @@ class RecordedMulticast:
 
     @property
     def has_events(self) -> bool:
-        """Whether something has been decided that the process has not been told in a turn of its own."""
+        """Whether there are outcomes that the process has not yet collected with `take_events`."""
         return self._told < self.inner.acknowledged
 
     def submit(self, batch: Submission) -> None:
@@ -182,14 +177,14 @@ class RecordedMulticast:
 
 
 class RecordedBroadcast:
-    """An atomic broadcast member with a recorder around it; an `AtomicBroadcast`."""
+    """An `AtomicBroadcast` that records what another learns."""
 
     def __init__(self, me: ProcessId, inner: AtomicBroadcast[Batch], trace: Trace) -> None:
         self.me = me
         self.inner = inner
         self.trace = trace
 
-    # Routers ask for these so often that looking them up in vain first would be felt.
+    # Routers use these too often for the slower `__getattr__` fallback.
     is_leader = property(attrgetter("inner.is_leader"))
     is_member = property(attrgetter("inner.is_member"))
     is_quiet = property(attrgetter("inner.is_quiet"))

@@ -1,7 +1,7 @@
-"""The operations that simulated clients submit, and what they ought to do.
+"""The random operations of simulated clients, and a reference model that executes them on a dict.
 
-One small table, six statement shapes, and a model that executes a step at a
-time on a dict: enough to notice a lost, doubled, reordered or torn operation.
+One small table and a few statement shapes suffice to detect a lost, duplicated, reordered or partial
+operation.
 """
 
 from __future__ import annotations
@@ -71,7 +71,7 @@ def _shapes(table: int) -> dict[str, Shape]:
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """What one operation means: a name of the shapes above, its numbers, and the writes that go with it."""
+    """An operation in the model's terms: a shape's name, its parameters, and the rest of its write batch."""
 
     name: str
     arguments: tuple[int, ...]
@@ -79,33 +79,26 @@ class Step:
 
     @property
     def is_read(self) -> bool:
-        """Whether it changes nothing."""
         return self.name.startswith("read")
 
 
 @dataclass(slots=True)
 class Workload:
-    """Draws operations for one table.
-
-    Parameters
-    ----------
-    schema : TableSchema
-        `SCHEMA` with catalog ids.
-    """
+    """Draws operations for one table, whose `schema` is `SCHEMA` with catalog ids."""
 
     schema: TableSchema
     shapes: dict[str, Shape] = field(init=False)
     names: dict[bytes, str] = field(init=False)
     _positions: dict[int, int] = field(default_factory=dict, init=False, repr=False, compare=False)
     shown: dict[tuple[ProcessId, int], Step] = field(default_factory=dict)
-    """What the messages that end loads mean, by sender and number."""
+    """The steps of the messages that seal or end loads, by sender and message number."""
 
     def __post_init__(self) -> None:
         self.shapes = _shapes(self.schema.id)
         self.names = {shape.encode(): name for name, shape in self.shapes.items()}
 
     def draw(self, rng: random.Random) -> Request:
-        """Draw one operation, or a transaction."""
+        """Draw one operation, or a write batch of two."""
         name = rng.choice(tuple(self.shapes))
         key, group, amount = rng.randrange(KEYS), rng.randrange(GROUPS), rng.randint(1, 1000)
         request = self._draw(rng, name, key, group, amount)
@@ -145,15 +138,15 @@ class Workload:
         return Request(shape, parameters, key_ranges(self.schema, shape.where, parameters))
 
     def ring_position(self, key: int) -> int:
-        """Give where a key lies on the ring."""
-        # Checkers ask it of the same few keys a hundred thousand times in a run.
+        """Return a key's ring position."""
+        # Cached, because checkers call this about 100,000 times per run for a few keys.
         position = self._positions.get(key)
         if position is None:
             position = self._positions[key] = position_of(self.schema, key)
         return position
 
     def interpret_request(self, request: Request) -> Step:
-        """Give what a drawn operation means."""
+        """Return the step of a drawn request."""
         writes = [
             (request.shape, request.parameters),
             *((each.shape, each.parameters) for each in request.then),
@@ -165,14 +158,14 @@ class Workload:
         return step
 
     def interpret_all(self, encoded: Sequence[tuple[bytes, bytes]]) -> Step | None:
-        """Give what an operation or a transaction means, from the shape and parameters of each write."""
+        """Return the step of an operation or write batch, given each statement's shape and parameters."""
         first, *then = [self.interpret(body, parameters) for body, parameters in encoded]
         if first is None:
             return None
         return replace(first, then=tuple(step for step in then if step is not None))
 
     def interpret(self, body: bytes, parameters: bytes) -> Step | None:
-        """Give what an encoded operation means; None if it is none of ours."""
+        """Return the step of an encoded statement, or None if its shape is not in the workload."""
         name = self.names.get(body)
         if name is None:
             return None
@@ -188,14 +181,14 @@ Row = tuple[int, int, int]
 
 @dataclass(slots=True)
 class Model:
-    """The table as a dict, and the effect of one step at a time."""
+    """The reference table: a dict from ``k`` to ``(v, g)`` that executes one step at a time."""
 
     rows: dict[int, tuple[int, int]] = field(default_factory=dict)
     reserved: dict[int, set[int]] = field(default_factory=dict)
-    """Keys that sealed loads are to bring."""
+    """The keys that each sealed load has reserved."""
 
     def matching(self, step: Step) -> list[Row]:
-        """Give the rows a read answers, or a predicate selects, ascending."""
+        """Return the rows that a step's predicate selects, sorted."""
         last = step.arguments[-1] if step.arguments else -1
         match step.name:
             case "read_all":
@@ -207,7 +200,7 @@ class Model:
         return [(k, *self.rows[k]) for k in sorted(keys)]
 
     def write(self, step: Step) -> tuple[int, int]:
-        """Carry out a write, or a transaction; gives how many rows were affected and rejected."""
+        """Apply a write or write batch; return the numbers of affected and rejected rows."""
         counts = [self._write(each) for each in (step, *step.then)]
         return sum(affected for affected, _ in counts), sum(rejected for _, rejected in counts)
 
@@ -243,7 +236,7 @@ class Model:
         return any(key in keys for keys in self.reserved.values())
 
     def _load(self, step: Step) -> tuple[int, int]:
-        """Carry out the end of a load, row by row; gives how many it touched, and how many it could not."""
+        """Seal, unseal or commit a load; return the numbers of affected and rejected rows."""
         load, *flat = step.arguments
         n = len(flat) // 3
         rows = list(zip(flat[:n], flat[n : 2 * n], flat[2 * n :], strict=True))
@@ -287,7 +280,7 @@ class Model:
 
 
 def rows_of(outcome: ReadOutcome) -> list[Row]:
-    """Give a read's rows, ascending."""
+    """Return a read's rows, sorted."""
     rows: list[Row] = []
     for piece in outcome.pieces:
         columns = [column.values.tolist() for column in piece.columns]
@@ -296,7 +289,7 @@ def rows_of(outcome: ReadOutcome) -> list[Row]:
 
 
 def counts_of(outcome: WriteOutcome) -> tuple[int, int]:
-    """Give a write's affected and rejected rows."""
+    """Return a write's numbers of affected and rejected rows."""
     return (
         sum(count.affected for count in outcome.counts),
         sum(count.rejected for count in outcome.counts),

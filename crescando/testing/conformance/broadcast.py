@@ -44,7 +44,7 @@ from crescando.types import ProcessId
 STRANGERS = (ProcessId("router", "nobody", 1), ProcessId("client", "c", 1))
 IDLE_S = 5.0
 IDLE_EVENTS_MAX = 500
-"""Per second and member: turns, messages and timers."""
+"""The limit on turns, messages and timers, per second and member."""
 
 GARBAGE: tuple[object, ...] = (None, b"\0", 7, "x", (), object())
 
@@ -103,13 +103,7 @@ Law = Callable[[BroadcastSubject, int], None]
 
 
 class Group:
-    """A group of members on a stage, what was proposed to it, and what must hold of its logs.
-
-    Parameters
-    ----------
-    subject : BroadcastSubject
-    seed : int
-    """
+    """A simulated group, the values proposed to it, and the invariants of its members' logs."""
 
     def __init__(self, subject: BroadcastSubject, seed: int) -> None:
         self.subject = subject
@@ -130,19 +124,19 @@ class Group:
         return process
 
     def broken(self, rule: str, text: str) -> ConformanceError:
-        """Give the error that tells of a broken rule."""
+        """Return the error for a violated rule."""
         return ConformanceError(rule, text, f"seed {self.seed}, {self.stage.now_s():.2f} s")
 
     def alive(self) -> list[MemberProcess]:
-        """Give the processes that run."""
+        """Return the running processes."""
         return [process for me, process in self.processes.items() if self.stage.is_alive(me)]
 
     def leader(self) -> MemberProcess | None:
-        """Give a member that may propose."""
+        """Return a member that can propose, if any."""
         return next((process for process in self.alive() if process.broadcast.can_propose()), None)
 
     def await_leader(self) -> MemberProcess:
-        """Let time pass until some member may propose."""
+        """Run until a member can propose, and return it."""
         self.stage.run_until(lambda: self.leader() is not None, self.subject.settle_s)
         leader = self.leader()
         if leader is None:
@@ -152,20 +146,20 @@ class Group:
         return leader
 
     def propose(self, process: MemberProcess) -> bytes:
-        """Let a leader propose one more value."""
+        """Make a leader propose a new, unique value, and return it."""
         value = f"{process.me.node}/{len(self.proposed)}".encode()
         self.proposed[value] = process.broadcast.propose(value)
         self.stage.need_turn(process.me)
         return value
 
     def propose_to_all(self, n: int) -> None:
-        """Have values proposed by whoever leads, as the window allows."""
+        """Propose `n` values through the current leader, as its window allows."""
         for _ in range(n):
             self.propose(self.await_leader())
             self.stage.run(self.stage.rng.uniform(0.0, 0.01))
 
     def await_learned(self, *processes: MemberProcess) -> None:
-        """Let time pass until processes have learned what a leader has, and it has nothing open."""
+        """Run until the processes, by default all, have caught up with a leader without open instances."""
 
         def is_done() -> bool:
             leader = self.leader()
@@ -183,7 +177,7 @@ class Group:
         self.check()
 
     def check(self) -> None:
-        """Check what must hold of all logs at any time, and that nobody failed."""
+        """Check that the logs agree and hold only proposed values, and that no member raised."""
         decided: dict[int, bytes | None] = {}
         for process in self.processes.values():
             for instance, value in process.log:
@@ -212,7 +206,7 @@ class Group:
 
 
 def order(subject: BroadcastSubject, seed: int) -> None:
-    """Without faults all members learn everything that was proposed, in its order."""
+    """Without faults, all members learn every proposed value in order."""
     group = Group(subject, seed)
     group.propose_to_all(40)
     group.await_learned()
@@ -224,14 +218,14 @@ def order(subject: BroadcastSubject, seed: int) -> None:
 
 
 def window(subject: BroadcastSubject, seed: int) -> None:
-    """A leader opens no more instances than the window, and knows which."""
+    """A leader can open exactly `window` instances, and reports their values."""
     group = Group(subject, seed)
     leader = group.await_leader()
     broadcast = leader.broadcast
     values: list[bytes] = []
     while broadcast.can_propose() and len(values) <= subject.window:
         values.append(group.propose(leader))
-        # A member that is alone may decide at once.
+        # A group of one may decide immediately.
         still_open = values[len(values) - broadcast.n_open :]
         if broadcast.open_values() != still_open:
             raise group.broken("window", f"the open values are {broadcast.open_values()}, not {still_open}")
@@ -247,7 +241,7 @@ def window(subject: BroadcastSubject, seed: int) -> None:
 
 
 def rest(subject: BroadcastSubject, seed: int) -> None:
-    """A group that is asked nothing does little."""
+    """An idle group produces few events."""
     group = Group(subject, seed)
     group.propose_to_all(3)
     group.await_learned()
@@ -259,7 +253,7 @@ def rest(subject: BroadcastSubject, seed: int) -> None:
 
 
 def faults(subject: BroadcastSubject, seed: int) -> None:
-    """Whatever sessions end and whoever is cut off, logs agree; healed, all learn the same."""
+    """Logs agree under connection resets and partitions, and converge after healing."""
     group = Group(subject, seed)
     stage, rng = group.stage, group.stage.rng
     for _ in range(30):
@@ -302,7 +296,7 @@ def noise(subject: BroadcastSubject, seed: int) -> None:
 
 
 def leader_change(subject: BroadcastSubject, seed: int) -> None:
-    """When the leader crashes another one leads, and what anybody had learned stays."""
+    """After the leader crashes, another is elected and no learned value is lost."""
     group = Group(subject, seed)
     for _ in range(subject.crashes):
         group.propose_to_all(5)
@@ -316,7 +310,7 @@ def leader_change(subject: BroadcastSubject, seed: int) -> None:
 
 
 def tail(subject: BroadcastSubject, seed: int) -> None:
-    """A member that was cut off for a while learns what it missed."""
+    """A briefly partitioned member catches up without a snapshot."""
     group = Group(subject, seed)
     missed, follower = _cut_off(group, min(subject.lag or 20, 20) // 2)
     if follower.values[-missed:] != list(group.proposed)[-missed:]:
@@ -328,7 +322,7 @@ def tail(subject: BroadcastSubject, seed: int) -> None:
 
 
 def snapshot(subject: BroadcastSubject, seed: int) -> None:
-    """A member that is too far behind for the tail gets a snapshot, and goes on from it."""
+    """A member that lags beyond the retained log receives a snapshot and continues from it."""
     group = Group(subject, seed)
     assert subject.lag is not None
     _, follower = _cut_off(group, 4 * subject.lag + 8 * subject.window)
@@ -341,7 +335,7 @@ def snapshot(subject: BroadcastSubject, seed: int) -> None:
 
 
 def _cut_off(group: Group, n: int) -> tuple[int, MemberProcess]:
-    """Have `n` values learned while a follower is cut off, and let it come back."""
+    """Decide `n` values while a follower is partitioned, then let it catch up; return `n` and the follower."""
     group.propose_to_all(3)
     group.await_learned()
     leader = group.await_leader()
@@ -355,7 +349,7 @@ def _cut_off(group: Group, n: int) -> tuple[int, MemberProcess]:
 
 
 def membership(subject: BroadcastSubject, seed: int) -> None:
-    """A joiner becomes a member that counts; a removed member stops; the order goes on."""
+    """An added router becomes a member, a removed one stops, and the group keeps deciding."""
     group = Group(subject, seed)
     group.propose_to_all(6)
     joiner = group.start(ProcessId("router", "r8", 1))
@@ -383,7 +377,7 @@ def membership(subject: BroadcastSubject, seed: int) -> None:
 
 
 def _change(group: Group, change: Change) -> None:
-    """Ask for a change until it is taken: there may be one in flight."""
+    """Request a change until it is accepted, since another may still be in flight."""
     reason = ""
 
     def is_taken() -> bool:
@@ -400,7 +394,7 @@ def _change(group: Group, change: Change) -> None:
 
 
 def impossible_changes(subject: BroadcastSubject, seed: int) -> None:
-    """Changes that cannot be are refused with a reason, and nothing changes."""
+    """Invalid membership changes are refused with a reason and have no effect."""
     group = Group(subject, seed)
     leader = group.await_leader()
     group.propose_to_all(2)
@@ -426,7 +420,7 @@ def impossible_changes(subject: BroadcastSubject, seed: int) -> None:
 
 
 def attestation(subject: BroadcastSubject, seed: int) -> None:
-    """A member whose state differs from the majority's stops; the others go on."""
+    """A member whose state differs from the majority's stops, and the others continue."""
     group = Group(subject, seed)
     group.propose_to_all(3)
     group.await_learned()

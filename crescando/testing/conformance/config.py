@@ -50,10 +50,10 @@ from crescando.testing.conformance.scopes import fault_of_scopes
 from crescando.types import MessageKind, ProcessId
 
 MEMORY = 6
-"""Earlier Configs that are asked again after each message."""
+"""The number of earlier Configs that are checked again after each message."""
 
 TRIES = 3
-"""A call is slow if it is so often too slow in a row: a paused machine is not the plug-in's fault."""
+"""A call must exceed the limit this many times in a row, so that a stalled machine does not fail the test."""
 
 _DEFECTS = {"is not deterministic": "determinism", "failed in": "refusal", "chose": "unknown process"}
 
@@ -152,7 +152,7 @@ def check_config(
 
 @dataclass(slots=True)
 class _Memory:
-    """A Config of the past, and what it once decided."""
+    """An earlier Config, its encoding, and how it routed one message."""
 
     config: Any
     encoded: bytes
@@ -162,7 +162,7 @@ class _Memory:
 
 @dataclass(slots=True)
 class _Walk:
-    """One seed: a Config, its senders, and what must stay true of the past."""
+    """One random sequence of messages applied to a Config, with the checks after each."""
 
     make_genesis: Callable[[], Config]
     draw: Draw
@@ -191,7 +191,7 @@ class _Walk:
         self._check_copy(self.config, encoded)
 
     def step(self) -> None:
-        """Put one message to the Config, and to its past."""
+        """Apply one random message and check all rules."""
         rng, config = self._rng, self.config
         sender = self._draw_sender()
         number = self._numbers.get(sender, 0) + 1
@@ -212,28 +212,28 @@ class _Walk:
         self._advance(decision)
 
     def end(self) -> None:
-        """Check what waits for more messages."""
+        """Check the data messages since the last change."""
         self._check_route()
 
     def _draw_sender(self) -> ProcessId:
-        """Give a member, often a client, or a newcomer."""
+        """Draw a member, often a client, or a new process."""
         rng = self._rng
         members: list[ProcessId] = sorted(self.config.members())
         clients = [process for process in members if process.role == "client"]
-        # Not every Config lets processes join, and some walks lose theirs.
+        # Clients can run out: they leave, and not every Config lets processes join.
         if not members or rng.random() < (0.06 if len(clients) > 1 else 0.4):
             self._n_newcomers += 1
             role = rng.choice(("client", "storage", "super") if len(clients) > 1 else ("client",))
             return ProcessId(role, f"new{self._n_newcomers}", 1)
         return rng.choice(clients if clients and rng.random() < 0.5 else members)
 
-    # Questions.
+    # Calls into the plug-in.
 
     def _broken(self, rule: str, text: str) -> ConformanceError:
         return ConformanceError(rule, text, f"seed {self.seed}, {self._message}")
 
     def _ask(self, question: Callable[[], Any]) -> Any:
-        """Give an answer, or tell that it raised or took too long."""
+        """Call the plug-in, and report an unexpected exception or a slow call as a violation."""
         for attempt in range(1, TRIES + 1):
             began_s = time.perf_counter()
             try:
@@ -264,10 +264,10 @@ class _Walk:
         return target
 
     def _decide(self, config: Any, message: Message) -> Decision:
-        """Ask everything, twice where `apply` does not come between."""
+        """Call `destset`, `suspects` and `apply`, checking that they are repeatable and mutate nothing."""
         encoded = self._ask(config.encode)
         target = self._target(config, message)
-        # A random choice among a few processes often repeats by chance, and would be blamed on another rule.
+        # A random choice among few processes often repeats by chance, and would then fail another rule.
         repeats = 1 if message.kind in self._kinds_seen else 32
         self._kinds_seen.add(message.kind)
         if any(told(self._target(config, message)) != told(target) for _ in range(repeats)):
@@ -291,7 +291,7 @@ class _Walk:
             raise self._broken("prefix", "destset returns a different result after apply was called")
         return Decision(target, suspects, after)
 
-    # Laws.
+    # Invariants.
 
     def _check_unchanged(self, config: Any, encoded: bytes, asked: str) -> None:
         if self._ask(config.encode) != encoded:
@@ -339,7 +339,7 @@ class _Walk:
                 raise self._broken("members", f"members and is_member disagree about {process}")
 
     def _check_again(self, config: Any, message: Message, decision: Decision) -> None:
-        """Ask once more: the same Config, and a copy that went through its encoding."""
+        """Check that the Config and a decoded copy of it repeat a decision."""
         encoded = self._ask(config.encode)
         if self._decide(config, message).text() != decision.text():
             raise self._broken("determinism", "apply returned different results for the same message")
@@ -352,7 +352,7 @@ class _Walk:
             raise self._broken("encoding", f"a decoded copy decides {again}, not {decision.text()}")
 
     def _check_copy(self, config: Any, encoded: bytes) -> Any:
-        """Give the Config that its encoding decodes to, which must encode and digest alike."""
+        """Return the decoded Config, after checking that its encoding, members and digest are the same."""
         try:
             copy = type(config).decode(encoded)
         except Exception as error:
@@ -378,7 +378,7 @@ class _Walk:
                 raise self._broken("prefix", f"an earlier Config now routes {memory.message} differently")
 
     def _check_order_of_two(self, config: Any, message: Message, decision: Decision) -> None:
-        """Let two changes come in either order; where they commute, the bytes must be the same."""
+        """Apply two changes in both orders. If the Configs are equal, their encodings must be too."""
         members = sorted(config.members() - {message.sender})
         if not members or decision.after is config:
             return
@@ -389,7 +389,7 @@ class _Walk:
         self._message = other
         first_other = self._decide(config, other).after
         if not decision.after.is_member(sender) or not first_other.is_member(message.sender):
-            return  # Routers would not ask.
+            return  # Routers would skip the second message.
         one = self._decide(decision.after, other).after
         two = self._decide(first_other, message).after
         self._message = message
@@ -403,7 +403,7 @@ class _Walk:
             )
 
     def _check_route(self) -> None:
-        """Compare the vectorised form with `destset` on the data messages since the last change."""
+        """Compare the vectorised `route` with `destset` on the data messages since the last change."""
         run, self._run = self._run, []
         config = self.config
         if not run or not isinstance(config, VectorConfig):

@@ -1,4 +1,4 @@
-"""What a Config decides on a message, as text that two processes can compare."""
+"""A Config's decision on a message, formatted so that two processes can compare it."""
 
 from __future__ import annotations
 
@@ -11,33 +11,25 @@ from crescando.routing.batch import Message
 from crescando.types import MessageKind, ProcessId, Scope
 
 Target = Mapping[ProcessId, Scope] | str
-"""Destinations with their scopes, or the reason of a refusal."""
+"""Destinations with their scopes, or the reason for a refusal."""
 
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """Everything that follows from one message at one Config.
-
-    Attributes
-    ----------
-    target : Target
-    suspects : frozenset of ProcessId
-    after : Config
-        The next Config; the same one for data messages and refusals.
-    """
+    """The result of one message. `after` is the next Config: the same object for data messages and refusals."""
 
     target: Target
     suspects: frozenset[ProcessId]
     after: Any
 
     def text(self) -> str:
-        """Give all of it as one line, equal for equal decisions."""
+        """Return a canonical one-line description."""
         gone = ", ".join(map(str, sorted(self.suspects)))
         return f"{told(self.target)}; suspects {{{gone}}}; then {self.after.digest().hex()}"
 
 
 def told(target: Target) -> str:
-    """Give a target as text, in an order of its own."""
+    """Return a canonical description of a target."""
     if isinstance(target, str):
         return f"refused: {target}"
     parts = sorted((str(process), list(map(tuple, scope))) for process, scope in target.items())
@@ -45,7 +37,7 @@ def told(target: Target) -> str:
 
 
 def target_of(config: Config, message: Message) -> Target:
-    """Ask a Config where a message goes; only its refusal is caught."""
+    """Return a message's destset, or the reason for its refusal. Other exceptions propagate."""
     try:
         return config.destset(message)
     except Refusal as refusal:
@@ -53,7 +45,7 @@ def target_of(config: Config, message: Message) -> Target:
 
 
 def decide(config: Config, message: Message) -> Decision:
-    """Ask a Config everything, as a router does."""
+    """Call `destset`, `suspects` and `apply` as a router does."""
     target = target_of(config, message)
     if isinstance(target, str) or message.kind is not MessageKind.CONFIG:
         return Decision(target, frozenset(), config)

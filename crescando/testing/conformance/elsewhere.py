@@ -1,8 +1,7 @@
-"""The same walk in a second Python process, whose ``hash()`` differs.
+"""Replay the random walks of `check_config` in a second Python process, whose ``hash()`` differs.
 
-The parent sends the genesis and the messages of each walk as bytes; the child
-imports the plug-in's class, decides on every message and sends back its
-decisions as text. Run as a module, this file is the child.
+The parent sends each walk's initial Config and messages. The child, which is this module run as a program,
+imports the plug-in's class and returns its decisions as strings.
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ LIMIT_S = 300.0
 
 @dataclass(slots=True)
 class Walked:
-    """One walk: where it began, its messages, and what was decided on each."""
+    """One walk: its encoded initial Config, its messages, and the decision on each."""
 
     genesis: bytes
     messages: list[Message] = field(default_factory=list)
@@ -51,14 +50,14 @@ _ANSWERS = msgspec.msgpack.Decoder(list[list[str]])
 
 
 def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
-    """Replay walks in a second process and compare.
+    """Replay walks in a second process and compare the decisions.
 
     Raises
     ------
     ConformanceError
-        If the other process decides otherwise, or fails.
+        If the second process fails or decides differently.
     ValueError
-        If the class cannot be imported there.
+        If it cannot import the class.
     """
     if kind.__module__ == "__main__" or "<" in kind.__qualname__:
         raise ValueError(
@@ -68,7 +67,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
     order = _Order(
         kind.__module__, kind.__qualname__, tuple(_Walk(w.genesis, tuple(w.messages)) for w in walks)
     )
-    # Not this process's own seed, if it has a fixed one.
+    # Choose a hash seed that differs from this process's.
     seed = "1" if os.environ.get("PYTHONHASHSEED") != "1" else "2"
     environment = {
         **os.environ,
@@ -95,7 +94,7 @@ def replay_elsewhere(kind: type[Any], walks: Sequence[Walked]) -> None:
 
 
 def main() -> None:
-    """Answer the order on standard input."""
+    """Read walks from standard input and write the decisions to standard output."""
     order = _ORDERS.decode(sys.stdin.buffer.read())
     kind: Any = import_module(order.module)
     for part in order.name.split("."):

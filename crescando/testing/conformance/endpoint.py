@@ -1,4 +1,4 @@
-"""A process around one end of a multicast: what it submits, delivers, and is told."""
+"""The application process of the multicast tests, which records and checks its endpoint's events."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from crescando.types import ProcessId, Scope
 
 @dataclass(frozen=True, slots=True)
 class Delivered:
-    """One message at one destination, and the Config that came with it."""
+    """One delivered message, with the encoded Config that accompanies a join."""
 
     position: int
     sender: ProcessId
@@ -26,10 +26,7 @@ class Delivered:
 
 @dataclass(frozen=True, slots=True)
 class Ran:
-    """One snapshot read, or its part, that one destination was to run.
-
-    `n_delivered` is how many messages it had delivered before.
-    """
+    """One destination's part of a snapshot read, scheduled after it had delivered `n_delivered` messages."""
 
     position: int
     sender: ProcessId
@@ -40,15 +37,15 @@ class Ran:
 
 @dataclass(frozen=True, slots=True)
 class ReadWords:
-    """How snapshot reads are asked of the lead router, and refused.
+    """The messages with which snapshot reads are requested from the leader and refused.
 
     Attributes
     ----------
     ask : callable
-        Gives the message that asks, given the reads, the highest position that
-        their client has seen, and the number of its last message to be seen.
+        Returns the request, given the reads, the highest position that their client has seen, and the number
+        of the client's last message that they must observe.
     refused : callable
-        Gives the numbers that a message refuses; none for any other message.
+        Returns the numbers of the reads that a message refuses; none for any other message.
     """
 
     ask: Callable[[Submission, int, int], object]
@@ -56,24 +53,16 @@ class ReadWords:
 
 
 class EndProcess:
-    """A `ProcessCore` that delivers and remembers.
+    """A `ProcessCore` that records what its multicast endpoint delivers.
 
-    Parameters
-    ----------
-    me : ProcessId
-    multicast : Multicast
-    words : ReadWords, optional
-        If there are reads beside the order.
+    `words` is required for snapshot reads.
 
     Attributes
     ----------
-    submitted : dict of int to Message
-    delivered : list of Delivered
     verdicts : dict of int to str
-        Of own numbers: ``stable``, or the verdict told.
-    ran : list of Ran
+        The outcome of each of its own messages: ``stable`` or a verdict.
     refused_reads : set of (ProcessId, int)
-        Reads that were refused here: to this process, or by it.
+        The reads whose refusal this process saw, as their client or as a destination.
     """
 
     def __init__(self, me: ProcessId, multicast: Multicast, words: ReadWords | None = None) -> None:
@@ -100,7 +89,7 @@ class EndProcess:
             )
 
     def ask(self, reads: Submission, seen: int, written: int) -> None:
-        """Ask the lead router for snapshot reads, with the next turn."""
+        """Request snapshot reads from the leader in the next turn."""
         assert self._words is not None
         self._asking.append((reads, self._words.ask(reads, seen, written)))
 
@@ -122,7 +111,7 @@ class EndProcess:
         self.multicast.on_message(peer, message, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Nothing is executed here."""
+        """Unused: this process has no engine."""
 
     def flush(self, now_s: float) -> Output:
         for event in self.multicast.take_events():
@@ -185,7 +174,7 @@ class EndProcess:
         if event.upto < self._upto:
             raise self._broken("stability", f"stable up to {event.upto} after {self._upto}")
         told = {exception.number: exception.verdict for exception in event.exceptions}
-        # Refusals may be told ahead of their turn, and again later.
+        # A refusal may be reported early, and again later.
         told |= {n: "stable" for n in range(self._upto + 1, event.upto + 1) if n not in self.verdicts | told}
         self._upto = event.upto
         for number, verdict in sorted(told.items()):

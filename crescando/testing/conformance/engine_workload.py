@@ -96,14 +96,14 @@ class Workload:
         )
 
     def operation(self, shape: Shape, parameters: tuple[Any, ...], scope: Scope) -> Operation:
-        """Give a statement the next log position."""
+        """Wrap a statement in an operation at the next log position."""
         self._position += 1
         return Operation(
             self._position, self._random.choice(_SENDERS), self._position, shape, parameters, scope
         )
 
     def load_step(self, work: LoadWork, scope: Scope) -> LoadStep:
-        """Give a step of a load the next log position."""
+        """Wrap load work in a step at the next log position."""
         self._position += 1
         return LoadStep(self._position, _SENDERS[0], self._position, scope, work)
 

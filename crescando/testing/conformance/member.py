@@ -1,4 +1,4 @@
-"""A process around one member of an atomic broadcast: its log, its sessions, its snapshots."""
+"""The process of the broadcast tests, which drives one member and manages its connections and snapshots."""
 
 from __future__ import annotations
 
@@ -19,12 +19,9 @@ Log = list[tuple[int, bytes | None]]
 
 
 class MemberProcess:
-    """A `ProcessCore` whose state machine is the log of what was learned.
+    """A `ProcessCore` whose replicated state is the list of learned values.
 
-    Parameters
-    ----------
-    me : ProcessId
-    broadcast : AtomicBroadcast
+    Setting `diverges` makes it attest a wrong digest.
     """
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[bytes]) -> None:
@@ -39,12 +36,12 @@ class MemberProcess:
 
     @property
     def learned(self) -> int:
-        """The last instance in the log; the core may have learned more, and not told it yet."""
+        """The last instance in the log. The core may have learned more that it has not yet returned."""
         return self.log[-1][0] if self.log else 0
 
     @property
     def values(self) -> list[bytes]:
-        """What was learned, without no-ops."""
+        """The learned values, without no-ops."""
         return [value for _, value in self.log if value is not None]
 
     def on_start(self, now_s: float) -> None:
@@ -68,7 +65,7 @@ class MemberProcess:
         self.broadcast.on_message(peer, message, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Nothing is executed here."""
+        """Unused: this process has no engine."""
 
     def flush(self, now_s: float) -> Output:
         result = self.broadcast.flush(now_s)
@@ -88,7 +85,7 @@ class MemberProcess:
             self.broadcast.provide_snapshot(peer, self.broadcast.learned, tuple(self.log))
         wake_at_s, stop = result.wake_at_s, result.stop
         if result.snapshot_for or result.learned:
-            # Attesting and providing may have given more to send.
+            # Attestations and snapshots may have produced more messages.
             again = self.broadcast.flush(now_s)
             if again.learned or again.install is not None:
                 self._broken("gaps", "the second flush of one turn returned learned values")
@@ -111,7 +108,7 @@ class MemberProcess:
             self.broadcast.attest(instance, hashlib.blake2b(state, digest_size=16).digest())
 
     def _wanted(self, now_s: float) -> list[ProcessId]:
-        """Give the peers to ask for a session; of two members either may ask."""
+        """Return the peers to connect to. Either member of a pair may connect."""
         wanted = []
         for peer in self.broadcast.peers:
             due_s = self._again_s.get(peer, now_s)

@@ -34,10 +34,10 @@ from crescando.schema import ColumnDef, DataType, TableSchema
 from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessId
 
 Draw = Callable[[random.Random, Config, ProcessId, int], Message]
-"""Gives the next message of a sender, with its number; of a process that is no member, one that joins it."""
+"""Returns a sender's message with the given number; a join if the sender is not a member."""
 
 DATA_SHARE = 0.8
-"""Of the messages of clients."""
+"""The share of a client's messages that are reads or writes."""
 TABLES = 3
 
 
@@ -67,7 +67,7 @@ def including(draw: Draw, tables: Sequence[str], commands: Sequence[Command]) ->
 
 
 def draw_ranges(rng: random.Random) -> tuple[KeyRange, ...]:
-    """Give what a data message touches: a point, a range, the whole ring, or several ranges."""
+    """Draw the key ranges of a data message: a point, the whole ring, or up to three ranges."""
     style = rng.randrange(6)
     if style == 0:
         return (FULL_RING,)

@@ -1,30 +1,29 @@
-"""The laws of a multicast (EC11 §3, RB13 App. 1), as trials of a small system under faults.
+"""Conformance tests for ordered multicast (EC11 §3, RB13 App. 1), run on a small simulated system.
 
-Rules of the file: the routers and the ends are the subject's; the Config, the
-senders and the judge are the suite's. The judge knows what was submitted and
-what was delivered where; positions tell in which order, and the Config at each
-prefix who ought to have delivered it.
+The subject supplies the routers and endpoints; the suite supplies the Config, the workload and the checker.
+The checker orders the delivered messages by position, and computes the expected destinations from the Config
+at each prefix.
 
-===============  ===============================================================
-rule             what breaks it
-===============  ===============================================================
-numbers          the next number is not the one after what was submitted
-delivery order   a destination delivers below what it has delivered
-one position     two messages have one position, or one has two
-submit order     two messages of a sender are ordered against their numbers
-validity         something is delivered that was not submitted, or was refused
-minimality       somebody delivers what does not go to it, or with another scope
-completeness     a destination does not deliver what goes to it
-stability        a verdict is taken back, is wrong, or of what was not submitted
-termination      a message gets no verdict in time
-holding          a message is stable before a destination that holds has confirmed
-expulsion        a process that is no member is not told, or goes on
-joining          a joiner is not told the Config after its join, or somebody else is told one
-reads            a read beside the order shows too little, too much or what is over
-noise            a foreign or malformed message does harm
-rest             much is sent while nothing is asked
-failure          a process fails
-===============  ===============================================================
+==============  ==========================================================================
+Rule            Violation
+==============  ==========================================================================
+numbers         ``next_number`` does not follow the last submitted message.
+delivery order  A destination delivers positions out of order.
+one position    Two messages share a position, or one message has two.
+submit order    A sender's messages are not ordered by number.
+validity        A delivered message was not submitted, or is refused by the Config.
+minimality      A process delivers a message outside its destset, or with a wrong scope.
+completeness    A destination does not deliver a message.
+stability       A verdict is wrong, changes, or concerns a message never submitted.
+termination     A message has no outcome within ``settle_s``.
+holding         A message becomes stable while its destinations withhold confirmations.
+expulsion       An expelled process is not notified or keeps delivering.
+joining         A joiner does not receive the Config after its join, or another does.
+reads           A snapshot read runs at a wrong position, on a wrong process, or never.
+noise           A foreign or malformed message has an effect.
+rest            An idle system sends too many messages.
+failure         A process raises an exception.
+==============  ==========================================================================
 """
 
 from __future__ import annotations
@@ -49,17 +48,17 @@ from crescando.testing.conformance.stage import Stage
 from crescando.types import MessageKind, ProcessId
 
 STRANGERS = (ProcessId("client", "nobody", 1), ProcessId("storage", "nobody", 1))
-"""Not of role router: what a router says is true, and who may be one is the transport's business."""
+"""None is a router: routers are trusted, and the transport authenticates them."""
 
 GARBAGE: tuple[object, ...] = (None, b"\0", 7, "x", (), object())
 UNKNOWN_TABLE = 7
 IDLE_S = 5.0
 
 READS_S = 5.0
-"""Time within which a read is run or refused, while nothing fails."""
+"""The time within which a read must run or be refused when there are no faults."""
 
 IDLE_MESSAGES_MAX = 100
-"""Per second and process, while nothing is asked."""
+"""The limit per second and process."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,13 +93,7 @@ Law = Callable[[MulticastSubject, int], None]
 
 
 class System:
-    """Routers, two clients, three storage processes with each range on two of them, and a super.
-
-    Parameters
-    ----------
-    subject : MulticastSubject
-    seed : int
-    """
+    """Routers, two clients, a supervisor and three storage processes, with two replicas per range."""
 
     def __init__(self, subject: MulticastSubject, seed: int) -> None:
         self.subject = subject
@@ -128,7 +121,7 @@ class System:
         return empty.apply(Message(self.super_, 0, MessageKind.CONFIG, -1, (), 0, create))
 
     def broken(self, rule: str, text: str) -> ConformanceError:
-        """Give the error that tells of a broken rule."""
+        """Return the error for a violated rule."""
         return ConformanceError(rule, text, f"seed {self.seed}, {self.stage.now_s():.2f} s")
 
     def start(self, me: ProcessId) -> None:
@@ -139,7 +132,7 @@ class System:
     # Submitting.
 
     def submit(self, me: ProcessId, n: int = 1, *, refused: float = 0.0) -> None:
-        """Let a client submit random reads and writes, some of which must be refused."""
+        """Submit `n` random reads and writes. `refused` is the share that name an unknown table."""
         rng, first = self.stage.rng, self.ends[me].multicast.next_number
         messages = []
         for number in range(first, first + n):
@@ -150,7 +143,7 @@ class System:
         self._give(me, messages)
 
     def configure(self, me: ProcessId, body: Join | Leave | Suspect) -> None:
-        """Let a process submit a configuration message."""
+        """Submit a configuration message."""
         number = self.ends[me].multicast.next_number
         self._give(me, [Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))])
 
@@ -159,7 +152,7 @@ class System:
         self.stage.need_turn(me)
 
     def ask_reads(self, me: ProcessId, n: int) -> None:
-        """Let a client ask for random snapshot reads, behind what it knows or may know."""
+        """Request `n` random snapshot reads, with random bounds from the client's own history."""
         rng, end = self.stage.rng, self.ends[me]
         first = 1 + sum(client == me for client, _ in self.asked)
         told = [
@@ -185,20 +178,20 @@ class System:
         self.stage.need_turn(me)
 
     def judge_reads(self, *, is_calm: bool) -> None:
-        """Judge every snapshot read; some must have run in full."""
+        """Check all snapshot reads; at least one must have completed."""
         n_whole = judge_reads(
             self.asked, self.ends, self.order(), self.config, broken=self.broken, is_calm=is_calm
         )
         if not n_whole:
             raise self.broken("reads", f"none of {len(self.asked)} reads completed")
 
-    # Waiting and judging.
+    # Waiting and checking.
 
     def settle(self) -> None:
-        """Wait until every message of a member has a verdict and is delivered, then judge all."""
+        """Run until every member's messages have an outcome, then check all rules."""
 
         def is_done() -> bool:
-            # An expelled sender is told up to which number its messages took effect, and no more.
+            # An expelled sender learns only up to which number its messages took effect.
             return all(
                 len(end.verdicts) == len(end.submitted) or end.expelled is not None
                 for me, end in self.ends.items()
@@ -215,12 +208,12 @@ class System:
             raise self.broken(
                 "termination", f"messages without an outcome after {self.subject.settle_s} s: {waiting}"
             )
-        # Stable is what one destination of each scope has confirmed; the others follow.
+        # Stability needs only one confirmation per scope, so let the other destinations catch up.
         self.stage.run(2.0)
         self.judge()
 
     def check_failures(self) -> None:
-        """Check that no process has failed."""
+        """Check that no process raised."""
         for me, reason in self.stage.stopped.items():
             if reason.startswith("ConformanceError: "):
                 raise self.broken(*reason.removeprefix("ConformanceError: ").split(": ", 1))
@@ -228,13 +221,7 @@ class System:
                 raise self.broken("failure", f"{me} failed: {reason}")
 
     def order(self) -> list[tuple[int, Message]]:
-        """Give everything delivered anywhere, by position.
-
-        Raises
-        ------
-        ConformanceError
-            If there is no such order, or something was not submitted.
-        """
+        """Return all delivered messages by position; raise `ConformanceError` if they form no valid order."""
         by_position: dict[int, tuple[ProcessId, int]] = {}
         positions: dict[tuple[ProcessId, int], int] = {}
         for end in self.ends.values():
@@ -260,7 +247,7 @@ class System:
         return ordered
 
     def judge(self) -> None:
-        """Compare what was delivered and told with what the Config says of the order."""
+        """Compare the deliveries and verdicts with those that the Config prescribes."""
         self.check_failures()
         deliveries = {me: {part.position: part for part in end.delivered} for me, end in self.ends.items()}
         config: Any = self.config
@@ -282,7 +269,7 @@ class System:
                 config = config.apply(message)
             self._judge_told(message, position, before, config)
         for me, position, message in missed:
-            # Whoever is expelled need not have delivered all before.
+            # An expelled process may have missed earlier messages.
             if config.is_member(me):
                 raise self.broken("completeness", f"{me} did not deliver {message} at {position}")
         for me, end in self.ends.items():
@@ -291,7 +278,7 @@ class System:
         self._judge_verdicts(any(not config.is_member(me) for me in self.ends))
 
     def _judge_told(self, message: Message, position: int, before: Rubberband, after: Rubberband) -> None:
-        """Compare who was told a Config with who joined by a message."""
+        """Check that only a joiner receives a Config with a message, and that it is the right one."""
         joiner = None if before.is_member(message.sender) else message.sender
         for me, end in self.ends.items():
             expected = after.encode() if me == joiner else b""
@@ -315,7 +302,7 @@ class System:
 
 
 def calm(subject: MulticastSubject, seed: int) -> None:
-    """Without faults everything is delivered where it goes, in one order, and is stable."""
+    """Without faults, every message is delivered to its destset in one order and becomes stable."""
     system = System(subject, seed)
     for _ in range(25):
         system.submit(system.stage.rng.choice(system.clients), system.stage.rng.randint(1, 6))
@@ -324,7 +311,7 @@ def calm(subject: MulticastSubject, seed: int) -> None:
 
 
 def refusals(subject: MulticastSubject, seed: int) -> None:
-    """What must not take effect is refused by its number, is delivered nowhere, and holds nothing up."""
+    """An invalid message is refused, is delivered nowhere, and does not block later ones."""
     system = System(subject, seed)
     for _ in range(20):
         system.submit(system.stage.rng.choice(system.clients), system.stage.rng.randint(1, 5), refused=0.4)
@@ -333,7 +320,7 @@ def refusals(subject: MulticastSubject, seed: int) -> None:
 
 
 def sessions(subject: MulticastSubject, seed: int) -> None:
-    """Whatever sessions end and whoever is cut off for a while, nothing is lost or done twice."""
+    """Connection resets and partitions neither lose nor duplicate messages."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     for _ in range(25):
@@ -351,7 +338,7 @@ def sessions(subject: MulticastSubject, seed: int) -> None:
 
 
 def router_crashes(subject: MulticastSubject, seed: int) -> None:
-    """When the lead router crashes with messages on their way, another one goes on."""
+    """When the leader crashes with messages in flight, its successor completes them."""
     system = System(subject, seed)
     for _ in range(subject.crashes):
         for _ in range(8):
@@ -367,7 +354,7 @@ def router_crashes(subject: MulticastSubject, seed: int) -> None:
 
 
 def holding(subject: MulticastSubject, seed: int) -> None:
-    """What only goes to a process that holds its confirmations is stable when it confirms, not before."""
+    """A message whose destinations all withhold confirmations becomes stable only when they confirm."""
     system = System(subject, seed)
     system.submit(system.clients[0], 3)
     system.settle()
@@ -385,7 +372,7 @@ def holding(subject: MulticastSubject, seed: int) -> None:
 
 
 def expulsion(subject: MulticastSubject, seed: int) -> None:
-    """Who is declared failed, or leaves, is told; others' messages go on without it."""
+    """A process that leaves or is declared failed is notified, and the others continue without it."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     victim = rng.choice(system.storages)
@@ -409,7 +396,7 @@ def expulsion(subject: MulticastSubject, seed: int) -> None:
 
 
 def joining(subject: MulticastSubject, seed: int) -> None:
-    """Who joins is told the Config after its join, whatever sessions end and whoever leads by then."""
+    """A joiner receives the Config after its join, despite connection resets and leader changes."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     late = [ProcessId(role, f"late{n}", 1) for n in range(3) for role in ("storage", "super")]
@@ -440,7 +427,7 @@ def joining(subject: MulticastSubject, seed: int) -> None:
 
 
 def snapshot_reads(subject: MulticastSubject, seed: int) -> None:
-    """Reads beside the order run at one position, and show all that anybody knew when they were asked."""
+    """A snapshot read runs at one position, which includes every message known stable at its request."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     for _ in range(25):
@@ -448,13 +435,13 @@ def snapshot_reads(subject: MulticastSubject, seed: int) -> None:
         system.ask_reads(rng.choice(system.clients), rng.randint(1, 3))
         stage.run(rng.uniform(0.0, 0.05))
     system.settle()
-    # What a router could not serve in time it has refused by now.
+    # Afterwards the routers have refused any read that they could not serve in time.
     stage.run(READS_S)
     system.judge_reads(is_calm=True)
 
 
 def snapshot_reads_under_faults(subject: MulticastSubject, seed: int) -> None:
-    """So they do whatever sessions end, who is cut off or expelled, and when the lead router crashes."""
+    """Snapshot reads stay correct under resets, partitions, an expulsion and a leader crash."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     victim, crashes = rng.choice(system.storages), subject.crashes
@@ -481,7 +468,7 @@ def snapshot_reads_under_faults(subject: MulticastSubject, seed: int) -> None:
 
 
 def noise(subject: MulticastSubject, seed: int) -> None:
-    """Foreign and malformed messages change nothing, also those that others have sent before."""
+    """Malformed messages, and valid ones replayed by strangers, have no effect."""
     system = System(subject, seed)
     stage, rng = system.stage, system.stage.rng
     everyone = (*system.routers, *sorted(system.ends))
@@ -496,7 +483,7 @@ def noise(subject: MulticastSubject, seed: int) -> None:
 
 
 def rest(subject: MulticastSubject, seed: int) -> None:
-    """When everything has its verdict, little is sent (EC11 §4.6, Quiescence)."""
+    """Few messages are sent once every submission has an outcome (EC11 §4.6, Quiescence)."""
     system = System(subject, seed)
     system.submit(system.clients[0], 10)
     system.settle()
@@ -508,7 +495,7 @@ def rest(subject: MulticastSubject, seed: int) -> None:
 
 
 def laws_for(subject: MulticastSubject) -> tuple[Law, ...]:
-    """Give the laws that a subject can be held to."""
+    """Return the tests that apply to a subject."""
     always: tuple[Law, ...] = (calm, rest, refusals, sessions, holding, expulsion, joining, noise)
     if subject.reads is not None:
         always += snapshot_reads, snapshot_reads_under_faults

@@ -1,11 +1,12 @@
-"""The laws of reads beside the order (RB13 §6.7), judged from outside, by what nobody in the system can know.
+"""Check the snapshot reads of a multicast (RB13 §6.7), using global knowledge of the run.
 
-Rules of the file: an attempt runs at one position p, on live owners that hold
-together exactly what it asks for; behind everything up to p that goes to them,
-and before anything above; and p is not below what its client has seen or
-written, nor below anything that *anybody* had been told to be stable when it
-was asked. An attempt may be refused, in whole or in part, and then counts for
-nothing; without faults it is not simply forgotten.
+Invariants:
+
+- A read runs at one position p, on members that own its ranges at p, and on each range at most once.
+- Each of them has delivered all its messages up to p, and none above.
+- p is not below anything that the read's client had seen or written, or that any sender knew to be stable
+  when the read was requested.
+- A read may be refused, wholly or in part. Without faults it is never silently dropped.
 """
 
 from __future__ import annotations
@@ -26,14 +27,14 @@ Broken = Callable[[str, str], ConformanceError]
 
 @dataclass(frozen=True, slots=True)
 class AskedRead:
-    """One attempt, and what was known when it was asked.
+    """One snapshot read, and the lower bounds on its position.
 
     Attributes
     ----------
     seen, written : int
-        What its client stated: a position, and a number of its own messages.
+        The position and own message number that its client required it to include.
     stable : frozenset of (ProcessId, int)
-        Every message that its sender had been told to be stable.
+        The messages that their senders knew to be stable when it was requested.
     """
 
     message: Message
@@ -44,7 +45,7 @@ class AskedRead:
 
 @dataclass(slots=True)
 class _History:
-    """The order, and the Config after each configuration message in it."""
+    """The log and its initial Config."""
 
     order: Sequence[tuple[int, Message]]
     config: Rubberband
@@ -54,7 +55,7 @@ class _History:
         self.positions = {(message.sender, message.number): at for at, message in self.order}
 
     def at(self, position: int) -> tuple[Rubberband, dict[ProcessId, list[int]]]:
-        """Give the Config at a position, and what goes to each process up to there."""
+        """Return the Config at a position, and the positions routed to each process up to there."""
         config, due = self.config, dict[ProcessId, list[int]]()
         for at, message in self.order:
             if at > position:
@@ -76,26 +77,20 @@ def judge_reads(
     broken: Broken,
     is_calm: bool,
 ) -> int:
-    """Judge what became of every attempt; gives how many ran in full.
+    """Check every read, and return how many completed.
 
     Parameters
     ----------
-    asked : mapping
-        By client and number.
-    ends : mapping of ProcessId to EndProcess
+    requested : mapping
+        The reads, by client and number.
     order : sequence of (int, Message)
-        Every message that was delivered anywhere, by position.
+        All delivered messages, by position.
     config : Rubberband
-        Before the first of them.
+        The initial Config.
     broken : callable
-        Gives the error that tells of a broken rule.
-    is_calm : bool
-        Whether nothing may have been lost with a session or a process.
-
-    Raises
-    ------
-    ConformanceError
-        If a law is broken.
+        Creates the error to raise, from a rule's name and a description.
+    is_fault_free : bool
+        Whether every read must have been completed or refused.
     """
     history = _History(order, config)
     refused = {name for end in ends.values() for name in end.refused_reads}
@@ -153,12 +148,12 @@ def _judge_parts(
 
 
 def _within(piece: KeyRange, arcs: Sequence[KeyRange]) -> bool:
-    """Whether a range lies in the union of others."""
+    """Return whether a range lies in the union of others."""
     return _span(piece, arcs) > piece.high
 
 
 def _span(wanted: KeyRange, held: Sequence[KeyRange]) -> int:
-    """Give the first place from the low end of a range on that some others do not hold."""
+    """Return the first ring position from `wanted.low` on that `held` does not cover."""
     reached = wanted.low
     for low, high in sorted(held):
         if low <= reached:

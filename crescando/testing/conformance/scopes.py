@@ -1,4 +1,4 @@
-"""Whether the scopes of one message are what the contract of a destset asks for."""
+"""Check that the scopes of a destset are well-formed and disjoint, and cover the message's ranges."""
 
 from __future__ import annotations
 
@@ -10,14 +10,7 @@ from crescando.types import RING_MAX, KeyRange, MessageKind, ProcessId, Scope
 
 
 def fault_of_scopes(message: Message, destinations: Mapping[ProcessId, Scope]) -> tuple[str, str] | None:
-    """Give the rule that a destset breaks, and how; or None.
-
-    Parameters
-    ----------
-    message : Message
-        Of a member.
-    destinations : mapping of ProcessId to Scope
-    """
+    """Return the violated rule and a description, or None. The sender must be a member."""
     if message.kind is MessageKind.CONFIG:
         told = [str(process) for process, scope in destinations.items() if scope]
         return ("scopes", f"a configuration message gives {min(told)} a scope") if told else None
@@ -37,10 +30,7 @@ def fault_of_scopes(message: Message, destinations: Mapping[ProcessId, Scope]) -
 
 
 def first_hole(wanted: Iterable[KeyRange], given: list[KeyRange]) -> int | None:
-    """Give the first position of `wanted` that no range of `given` holds, or None.
-
-    `given` is ascending and disjoint.
-    """
+    """Return the first position of `wanted` that the sorted, disjoint `covering` ranges omit, or None."""
     for low, high in wanted:
         at = low
         for start, stop in given:

@@ -1,4 +1,4 @@
-"""Processes on a simulated network, with the pump of every other way to run, under one seed."""
+"""The small simulator of the broadcast and multicast tests: real pumps on a simulated network."""
 
 from __future__ import annotations
 
@@ -14,22 +14,17 @@ from crescando.transport.simulated import Event, SimulatedNetwork, VirtualTime
 from crescando.types import ProcessId
 
 STEP_S = 0.05
-"""Virtual time between two looks at a condition."""
+"""The virtual time between evaluations of a wait condition."""
 
 EVENTS_MAX = 400_000
-"""More events than this in one trial mean that something goes round in circles."""
+"""A trial that reaches this number of events is considered livelocked."""
 
 KEPT = 12
-"""Messages remembered per link, to arrive a second time."""
+"""The number of messages retained per link for `SimulationStage.replay`."""
 
 
 class Stage:
-    """A small world of processes.
-
-    Parameters
-    ----------
-    seed : int
-    """
+    """A set of processes on a simulated network, determined by one seed."""
 
     def __init__(self, seed: int) -> None:
         self.seed = seed
@@ -41,18 +36,16 @@ class Stage:
         self.arrived: dict[tuple[ProcessId, ProcessId], list[Any]] = {}
         self._pumps: dict[ProcessId, Pump] = {}
 
-    # Scheduler of the pumps.
+    # The pumps' scheduler interface.
 
     def now_s(self) -> float:
-        """Give the virtual time."""
         return self.time.now_s()
 
     def call_soon(self, callback: Callable[[], None]) -> Event:
-        """Call back in a moment, so that inputs gather into turns."""
+        """Call back after a short random delay, so that inputs accumulate into batches."""
         return self.time.call_at(self.now_s() + self.rng.uniform(0.0, 0.0005), callback)
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
-        """Call back at a time."""
         return self.time.call_at(when_s, callback)
 
     # Processes and faults.
@@ -70,40 +63,33 @@ class Stage:
         pump.start()
 
     def need_turn(self, me: ProcessId) -> None:
-        """Let a process take a turn, since it was asked something."""
+        """Schedule a turn, after the test has called a core directly."""
         self._pumps[me].need_turn()
 
     def is_alive(self, me: ProcessId) -> bool:
-        """Say whether a process runs."""
         return self._pumps[me].is_running
 
     def crash(self, me: ProcessId) -> None:
-        """End a process without a word."""
+        """Stop a process without letting it send anything."""
         self._pumps[me].stop()
 
     def isolate(self, me: ProcessId) -> None:
-        """Hold everything to and from a process, until `heal`."""
+        """Hold back all messages to and from a process until `heal`."""
         others = [peer for peer in self.cores if peer != me]
         self.network.faults.cut |= {pair for peer in others for pair in ((me, peer), (peer, me))}
 
     def heal(self, *, resets: bool) -> None:
-        """End all isolation; what was held arrives, or the sessions end."""
+        """End all partitions. The held messages arrive, or with `resets` their connections are reset."""
         self.network.heal(resets=resets)
 
     def reset_some(self, n: int) -> None:
-        """End up to `n` sessions."""
+        """Reset up to `n` random connections."""
         sessions = self.network.sessions()
         for one, other in self.rng.sample(sessions, min(n, len(sessions))):
             self.network.reset(one, other)
 
     def give(self, me: ProcessId, peer: ProcessId, message: Any) -> None:
-        """Let a process take a message that nobody sent now.
-
-        Raises
-        ------
-        ConformanceError
-            If it does not bear it.
-        """
+        """Pass a message directly to a core, and raise `ConformanceError` if the core raises."""
         if not self.is_alive(me):
             return
         try:
@@ -114,15 +100,10 @@ class Stage:
         self.need_turn(me)
 
     def replay(self, n: int, *, own: bool, strangers: tuple[ProcessId, ...]) -> None:
-        """Let messages that have arrived before arrive again.
+        """Deliver up to `n` earlier messages again, as if from `strangers`.
 
-        Parameters
-        ----------
-        n : int
-        own : bool
-            Whether also from those who sent them, which no session does.
-        strangers : tuple of ProcessId
-            Others from whom they come.
+        With `own`, they may also come from their original sender, although no real connection duplicates
+        messages.
         """
         links = sorted(self.arrived)
         for _ in range(min(n, len(links))):
@@ -133,7 +114,7 @@ class Stage:
     # Time.
 
     def run(self, seconds: float) -> None:
-        """Let time pass."""
+        """Advance virtual time."""
         self.time.run_until(self.now_s() + seconds, events_max=EVENTS_MAX)
         if self.time.n_events >= EVENTS_MAX:
             raise ConformanceError(
@@ -143,7 +124,7 @@ class Stage:
             )
 
     def run_until(self, condition: Callable[[], bool], limit_s: float) -> bool:
-        """Let time pass until a condition holds; False if it does not in time."""
+        """Run until a condition holds; return False on timeout."""
         end_s = self.now_s() + limit_s
         while not condition():
             if self.now_s() >= end_s:
@@ -153,7 +134,7 @@ class Stage:
 
 
 class _Recorder(Transport, Endpoint):
-    """The network as one process sees it, with a memory of what arrived."""
+    """One process's view of the network, which records the messages that it receives."""
 
     def __init__(self, stage: Stage, me: ProcessId) -> None:
         self._stage = stage

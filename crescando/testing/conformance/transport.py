@@ -162,7 +162,7 @@ def _decode(data: bytes | memoryview) -> Any:
 
 
 class _Mislabelled(FileCredentials):
-    """Claims to be the administrator `A` whatever the certificate says, so only the peer can notice."""
+    """Claims to be the administrator `A` regardless of its certificate, so only the peer can detect it."""
 
     @property
     def tls(self) -> Tls:

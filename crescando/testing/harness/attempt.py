@@ -1,7 +1,6 @@
-"""Runs one seed, whatever comes of it: one that breaks down altogether is a finding as well.
+"""Run one seed and report an exception as a violation.
 
-Rules of the file: a seed that was found to break down can be replayed and cut
-down like any other, so its verdict names the schedule.
+The verdict includes the fault schedule, so that such a seed can be replayed and shrunk like any other.
 """
 
 from __future__ import annotations
@@ -15,20 +14,20 @@ from crescando.testing.harness.verdict import Verdict
 
 
 class Run(Protocol):
-    """Runs one seed, under its own schedule of faults or another."""
+    """Runs one seed, under its own fault schedule or the given one."""
 
     def __call__(self, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict: ...
 
 
 Draw = Callable[[int], list[Fault]]
-"""Gives a seed's own schedule."""
+"""Returns a seed's own fault schedule."""
 
 
 def attempt(run: Run, draw: Draw, seed: int, *, faults: Sequence[Fault] | None = None) -> Verdict:
-    """Run a seed; gives a verdict even if the run raises."""
+    """Run a seed and return a verdict, even if the run raises."""
     try:
         return run(seed, faults=faults)
-    except Exception as error:  # noqa: BLE001  # Whatever it is, it is this seed's finding.
+    except Exception as error:  # noqa: BLE001  # Any exception is a violation.
         where = traceback.extract_tb(error.__traceback__)[-1]
         broke_down = f"the run failed: {error!r} in {where.name}, {where.filename}:{where.lineno}"
         return Verdict(seed, [broke_down], draw(seed) if faults is None else list(faults))

@@ -1,4 +1,4 @@
-"""What a simulated world builds its processes from."""
+"""The constructors from which a simulated world builds its processes."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from crescando.routing.ecast.router import Router
 
 @dataclass(frozen=True, slots=True)
 class Factories:
-    """What a run builds its processes from; a test plants a fault by replacing one."""
+    """Constructors of the protocol cores. A test plants a bug by replacing one."""
 
     router: Callable[..., Router[Any]] = Router
     replica: Callable[..., Replica[Any]] = Replica

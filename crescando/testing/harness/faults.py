@@ -1,7 +1,6 @@
-"""What can go wrong in a simulated run, decided by a seed.
+"""Random fault schedules.
 
-Each kind is counted when it takes effect. A schedule is a list of faults with
-their times, so that a failing one can be printed and cut down.
+A schedule is a plain list of timed faults, so that a failing one can be printed and shrunk.
 """
 
 from __future__ import annotations
@@ -23,21 +22,20 @@ KINDS = (
     "part_routers",
     "isolate",
 )
-"""Kinds of fault. Crashes are for ever; the others end when their time is over.
+"""Kinds of fault in a cluster. Crashes are permanent; the others end after `Fault.length_s`.
 
-``usurp`` is the hardest on an order: the leader is cut off from the routers but
-not from its clients, and its successor crashes soon after it has decided
-something. What the first one proposed alone may then be decided after all, in
-instances that lie behind a hole. ``part_routers`` ends the session of two
-routers while they cannot reach each other. ``isolate`` cuts off the leader
-together with a storage process and a client, which do not notice at once; in
-half of these cases, counted as ``forsake`` too, all others do notice at once.
+- ``usurp`` cuts the leader off from the other routers but not from its clients, and crashes its successor
+  soon after that has decided something. The old leader's proposals may then still be decided, although
+  earlier ones were not.
+- ``part_routers`` resets the connection of two routers and partitions them.
+- ``isolate`` cuts off the leader together with a storage process and a client, which do not notice at once.
+  In half of the cases, also counted as ``forsake``, all other processes notice immediately.
 """
 
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """One fault: at `when_s`, for `length_s`, with its own source of choices."""
+    """A fault that starts at `when_s` and lasts `length_s`. `choice` seeds the choice of its victims."""
 
     kind: str
     when_s: float
@@ -53,7 +51,7 @@ def draw_faults(
     lengths_s: tuple[float, ...] = (0.05, 0.3, 1.5, 4.0),
     n_max: int = 8,
 ) -> list[Fault]:
-    """Draw a schedule: which kinds occur at all differs from seed to seed (swarm)."""
+    """Draw a schedule from a random subset of `kinds` (swarm testing)."""
     chosen = [kind for kind in kinds if rng.random() < 0.5] or [rng.choice(kinds)]
     faults = []
     for _ in range(rng.randint(1, n_max)):

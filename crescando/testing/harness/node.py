@@ -1,8 +1,9 @@
-"""One simulated process: a core, its pump, its clock, and whether it is paused.
+"""One simulated process: a core, its pump and its clock.
 
-Rules of the file: a paused process gets nothing, and all that was due happens
-when it resumes. A process's monotonic clock is its own: it may run fast or
-slow and may jump ahead, and the core sees no other.
+Invariants:
+
+- A paused process receives no input. Everything that became due is delivered when it resumes.
+- A core sees only its own monotonic clock, which may drift and jump ahead.
 """
 
 from __future__ import annotations
@@ -19,18 +20,18 @@ from crescando.transport.simulated import Event, SimulatedNetwork, VirtualTime
 from crescando.types import ProcessId
 
 ROUNDING_S = 1e-6
-"""More than what converting between two clocks can lose."""
+"""Exceeds the rounding error of converting between two clocks."""
 
 
 class Surroundings(Protocol):
-    """What a node needs of its world.
+    """The part of a `World` that a node uses.
 
     Attributes
     ----------
     turn_s : float
-        How long a turn may wait, so that inputs gather into batches.
+        The maximum delay of a turn, during which inputs accumulate into a batch.
     cycle_s : tuple of float
-        Least and greatest time that slow work takes.
+        The minimum and maximum duration of work that a real node runs in its scan thread.
     """
 
     time: VirtualTime
@@ -40,24 +41,16 @@ class Surroundings(Protocol):
     cycle_s: tuple[float, float]
 
     def after_turn(self, core: ProcessCore) -> None:
-        """Look at a core after each of its turns."""
+        """Called after each turn of a core."""
         ...
 
     def after_stop(self, node: Node) -> None:
-        """Learn that a process has stopped itself, or failed."""
+        """Called when a process has stopped itself or raised."""
         ...
 
 
 class Node:
-    """One simulated process.
-
-    Parameters
-    ----------
-    world : Surroundings
-    core : ProcessCore
-    engine : Any
-        What `Output.execute` works on, if the core asks for slow work.
-    """
+    """One simulated process. `engine` runs the work in `Output.execute`; only storage processes have one."""
 
     def __init__(self, world: Surroundings, core: ProcessCore, engine: Any = None) -> None:
         self.world = world
@@ -78,24 +71,24 @@ class Node:
         self._rate = 1.0
         self._rate_since_s = 0.0
 
-    # Scheduler of the pump.
+    # The pump's scheduler interface.
 
     def now_s(self) -> float:
-        """Give this process's monotonic time."""
+        """Return this process's monotonic time."""
         now_s = self.world.time.now_s()
         if self._rate == 1.0:
             return now_s + self._ahead_s
         return now_s + self._ahead_s + (now_s - self._rate_since_s) * (self._rate - 1.0)
 
     def call_soon(self, callback: Callable[[], None]) -> Event:
-        # A turn does not follow at once, so that inputs gather into batches.
+        # Delay the turn, so that inputs accumulate into batches.
         world = self.world
         return self._call_at(world.time.now_s() + world.rng.uniform(0.0, world.turn_s), callback)
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
         if self._rate == 1.0 and self._ahead_s == 0.0:
             return self._call_at(when_s, callback)
-        # Never too soon by a rounding error, or the core would ask for the same moment for ever.
+        # Round up: a timer that fired early would be set for the same time again, forever.
         due_s = self.world.time.now_s() + (when_s - self.now_s()) / self._rate
         return self._call_at(due_s + ROUNDING_S, callback)
 
@@ -112,7 +105,7 @@ class Node:
         return event
 
     def when_running(self, callback: Callable[[], None]) -> None:
-        """Call now, or on resumption."""
+        """Call now, or when the process resumes."""
         if self._paused is None:
             callback()
         else:
@@ -122,36 +115,35 @@ class Node:
 
     @property
     def is_paused(self) -> bool:
-        """Whether nothing reaches it now."""
         return self._paused is not None
 
     def pause(self) -> None:
-        """Let nothing reach the process."""
+        """Hold back all messages and timers."""
         if self._paused is None:
             self._paused = []
             self.world.network.stall(self.core.me)
 
     def resume(self) -> None:
-        """Let everything happen that was due meanwhile."""
+        """Deliver everything that became due during the pause."""
         waiting, self._paused = self._paused, None
         self.world.network.wake(self.core.me)
         for callback in waiting or ():
             self.when_running(callback)
 
     def crash(self) -> None:
-        """End the process for ever, without a word."""
+        """Stop the process permanently, without letting it send anything."""
         if self.is_alive:
             self.is_alive = False
             self._paused = None
             self.pump.stop()
 
     def run_clock(self, rate: float) -> None:
-        """Let the clock run `rate` times as fast as the others from now on."""
+        """Make the clock run at `rate` times the speed of virtual time."""
         self._ahead_s = self.now_s() - self.world.time.now_s()
         self._rate, self._rate_since_s = rate, self.world.time.now_s()
 
     def jump_clock(self, ahead_s: float) -> None:
-        """Let the clock jump ahead; timers that were set fire no sooner for it."""
+        """Advance the clock. Timers that are already set do not fire earlier."""
         self._ahead_s += ahead_s
 
     def _stopped(self, reason: str) -> None:
@@ -165,7 +157,7 @@ class Node:
                 return
             try:
                 result = work.run(self.engine)
-            except Exception as error:  # noqa: BLE001  # As in a scanning thread: this process stops.
+            except Exception as error:  # noqa: BLE001  # As in a scan thread, the process stops.
                 self.pump.fail(error)
             else:
                 self.pump.executed(result)
@@ -175,7 +167,7 @@ class Node:
 
 
 class _Gate(Transport):
-    """The network as one node sees it: what arrives at a paused node waits."""
+    """One node's view of the network, which holds back callbacks while the node is paused."""
 
     def __init__(self, node: Node) -> None:
         self.node = node

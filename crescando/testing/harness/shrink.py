@@ -1,9 +1,8 @@
-"""Cuts the schedule of a failing seed down to the faults that it takes to fail.
+"""Minimise the fault schedule of a failing seed.
 
-Delta debugging (Zeller and Hildebrandt 2002, "Simplifying and Isolating
-Failure-Inducing Input"), over the list of faults, then over their lengths. The
-seed's other choices stay as they are, as far as that can be: what a fault no
-longer delays draws other delays.
+This is delta debugging (Zeller and Hildebrandt 2002, "Simplifying and Isolating Failure-Inducing Input"),
+applied to the list of faults and then to their durations. The seed stays the same, but removing a fault can
+change the message delays that are drawn after it.
 """
 
 from __future__ import annotations
@@ -18,19 +17,9 @@ RunFaults = Callable[[Sequence[Fault]], Verdict]
 
 
 def shrink(run: RunFaults, faults: Sequence[Fault]) -> Verdict:
-    """Give the verdict of a schedule of which nothing can be left out.
+    """Return the verdict of a minimal failing schedule, which is in its `faults`.
 
-    Parameters
-    ----------
-    run : callable
-        Runs the seed under a schedule.
-    faults : sequence of Fault
-        A schedule under which it fails.
-
-    Returns
-    -------
-    Verdict
-        Of the shortest schedule found that still fails; it names it.
+    `run` runs the seed under a given schedule.
 
     Raises
     ------
@@ -45,7 +34,7 @@ def shrink(run: RunFaults, faults: Sequence[Fault]) -> Verdict:
         best = _shorten(run, least)
         if best is least:
             return best
-        # Where a fault is shorter, it may take fewer others.
+        # Shortening one fault may have made others unnecessary.
 
 
 def _leave_out(run: RunFaults, best: Verdict) -> Verdict:

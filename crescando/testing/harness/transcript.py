@@ -1,4 +1,4 @@
-"""A run in words: its schedule, what happened in it, and what its trace holds."""
+"""Format fault schedules, verdicts and traces for printing."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from crescando.testing.harness.verdict import Verdict
 
 
 def describe_fault(fault: Fault) -> str:
-    """Give a fault on a line."""
+    """Format a fault as one line."""
     return f"{fault.when_s:8.4f} s  {fault.kind:16} for {fault.length_s:.4f} s  choice {fault.choice}"
 
 
 def describe_verdict(verdict: Verdict) -> str:
-    """Give a seed's schedule, counters and violations."""
+    """Format a seed's schedule, counters and violations."""
     lines = [f"seed {verdict.seed}, {verdict.virtual_s:.2f} simulated s, trace {verdict.trace_digest}"]
     lines.append("schedule:")
     lines += [f"  {describe_fault(fault)}" for fault in verdict.faults]
@@ -27,7 +27,7 @@ def describe_verdict(verdict: Verdict) -> str:
 
 
 def describe_trace(trace: Trace) -> Iterator[str]:
-    """Give what routers learned, what was delivered where, and what senders were told."""
+    """Yield lines for each router's decisions, each process's deliveries and each sender's outcomes."""
     for router, learned in sorted(trace.learned.items()):
         yield f"{router} learned:"
         for instance, batch in learned:

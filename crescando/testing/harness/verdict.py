@@ -1,4 +1,4 @@
-"""What one seed gave."""
+"""The result of a simulated run."""
 
 from __future__ import annotations
 
@@ -10,16 +10,16 @@ from crescando.testing.harness.faults import Fault
 
 @dataclass(slots=True)
 class Verdict:
-    """What a seed gave.
+    """The result of one seed.
 
     Attributes
     ----------
     violations : list of str
         Empty if the run is correct.
     faults : list of Fault
-        The schedule.
+        The fault schedule.
     counted : dict of str to int
-        Faults that took effect, and other things that happened.
+        Counters of the faults that took effect and of other events.
     """
 
     seed: int
@@ -31,5 +31,5 @@ class Verdict:
 
     @property
     def is_correct(self) -> bool:
-        """Whether no checker found anything."""
+        """Whether no checker found a violation."""
         return not self.violations

@@ -1,8 +1,10 @@
-"""What every simulated world shares: time, network, nodes, and the faults that any of them can suffer.
+"""The base of all simulated worlds: virtual time, the network, nodes and generic faults.
 
-Rules of the file: a fault is counted when it takes effect, and only then; a
-fault that would leave no majority of routers does not happen; what a fault
-has broken it mends itself when its time is over, and nothing of another's.
+Invariants:
+
+- A fault is counted only when it takes effect.
+- A fault that would leave no majority of routers is skipped.
+- A temporary fault undoes its own effects when it ends, and no other fault's.
 """
 
 from __future__ import annotations
@@ -24,20 +26,10 @@ Pairs = set[tuple[ProcessId, ProcessId]]
 
 
 class World:
-    """The part of a simulation that does not depend on what its processes do.
+    """The part of a simulation that is independent of the processes' roles.
 
-    Parameters
-    ----------
-    seed : int
-    network : SimulatedNetwork
-    rng : random.Random
-        Source of everything that is drawn while the world runs.
-    turn_s : float
-        How long a turn may wait for further inputs.
-    cycle_s : tuple of float
-        How long slow work takes.
-    election_s : float
-        The routers' election time.
+    `rng` supplies the random choices during the run, and `election_s` is the routers' election timeout. See
+    `NodeHost` for `turn_s` and `cycle_s`.
     """
 
     def __init__(
@@ -61,20 +53,20 @@ class World:
         self.nodes: dict[ProcessId, Node] = {}
         self.counted: dict[str, int] = {}
 
-    # What subclasses say.
+    # Hooks for subclasses.
 
     def after_turn(self, core: ProcessCore) -> None:
-        """Look at a core after each of its turns."""
+        """Called after each turn of a core."""
 
     def after_stop(self, node: Node) -> None:
-        """Learn that a process has stopped itself, or failed."""
+        """Called when a process has stopped itself or raised."""
 
     def may_lose_router(self, router: ProcessId) -> bool:
-        """Say whether the order can go on without a router."""
+        """Return whether the routers would keep a quorum without this one."""
         raise NotImplementedError
 
     def inject(self, fault: Fault) -> None:
-        """Let a fault happen, if it may."""
+        """Inject a fault, unless the system could not survive it."""
         raise NotImplementedError
 
     # Processes.
@@ -87,17 +79,17 @@ class World:
         return node
 
     def alive(self, role: str) -> list[ProcessId]:
-        """Give the live processes of a role, in order of their names."""
+        """Return the live processes of a role, sorted."""
         return sorted(p for p, node in self.nodes.items() if p.role == role and node.is_alive)
 
     def router(self, process: ProcessId) -> Router[Any]:
-        """Give a router's core."""
+        """Return a router's core."""
         core = self.nodes[process].core
         assert isinstance(core, Router)
         return core
 
     def leader(self) -> ProcessId | None:
-        """Give the live router that leads by the highest ballot."""
+        """Return the live leader with the highest ballot."""
         leaders = [
             (node.core.broadcast.ballot, process)
             for process, node in self.nodes.items()
@@ -106,7 +98,7 @@ class World:
         return max(leaders)[1] if leaders else None
 
     def suspected(self) -> set[ProcessId]:
-        """Give every process that some router holds for failed."""
+        """Return the processes that any router has recorded as failed or departed."""
         return {
             process
             for node in self.nodes.values()
@@ -115,49 +107,49 @@ class World:
         }
 
     def count(self, kind: str) -> None:
-        """Count something that has taken effect."""
+        """Increment a counter."""
         self.counted[kind] = self.counted.get(kind, 0) + 1
 
     def later(self, length_s: float, callback: Callable[[], None]) -> None:
-        """Call back after some virtual time."""
+        """Schedule a callback after a delay in virtual time."""
         self.time.call_at(self.time.now_s() + length_s, callback)
 
-    # Faults of processes.
+    # Process faults.
 
     def crash(self, victim: ProcessId, kind: str) -> None:
-        """End a process for ever."""
+        """Crash a process and count the fault under `kind`."""
         self.nodes[victim].crash()
         self.count(kind)
 
     def pause(self, victim: ProcessId, fault: Fault) -> None:
-        """Stop a process for a while."""
+        """Pause a process for the duration of the fault."""
         node = self.nodes[victim]
         node.pause()
         self.count(fault.kind)
         self.later(fault.length_s, node.resume)
 
     def drift_clock(self, victim: ProcessId, rate: float, fault: Fault) -> None:
-        """Let a process's clock run fast or slow for a while."""
+        """Make a process's clock run fast or slow for the duration of the fault."""
         node = self.nodes[victim]
         node.run_clock(rate)
         self.count(fault.kind)
         self.later(fault.length_s, lambda: node.run_clock(1.0))
 
     def jump_clock(self, victim: ProcessId, ahead_s: float, fault: Fault) -> None:
-        """Let a process's clock jump ahead."""
+        """Advance a process's clock."""
         self.nodes[victim].jump_clock(ahead_s)
         self.count(fault.kind)
 
-    # Faults of the network.
+    # Network faults.
 
     def cut(self, pairs: Pairs, fault: Fault, *, resets: bool) -> None:
-        """Let nothing get from the first to the second of each pair, for a while."""
+        """Block each (sender, receiver) link. With `resets`, its connection is reset when the fault ends."""
         self.network.faults.cut |= pairs
         self.count(fault.kind)
         self.later(fault.length_s, lambda: self.network.heal(resets=resets, cut=pairs))
 
     def partition(self, rng: random.Random, fault: Fault, processes: list[ProcessId]) -> None:
-        """Cut some processes off from the others, in one direction or in both."""
+        """Cut some processes off from the others: both ways for ``partition``, else outbound only."""
         side = set(rng.sample(processes, rng.randint(1, len(processes) - 1)))
         if rng.random() < 0.5:
             side = {rng.choice(processes)}
@@ -171,7 +163,7 @@ class World:
         self.cut(pairs, fault, resets=rng.random() < 0.7)
 
     def part_routers(self, rng: random.Random, fault: Fault) -> None:
-        """End the session of two routers while they cannot reach each other."""
+        """Partition two routers and reset their connection."""
         if len(self.alive("router")) < 2:
             return
         one, other = rng.sample(self.alive("router"), 2)
@@ -179,14 +171,14 @@ class World:
         self.network.reset(one, other)
 
     def reset_sessions(self, rng: random.Random, fault: Fault) -> None:
-        """End some sessions."""
+        """Reset up to four random connections."""
         sessions = self.network.sessions()
         for process, peer in rng.sample(sessions, min(len(sessions), rng.randint(1, 4))):
             self.network.reset(process, peer)
         self.count(fault.kind)
 
     def half_open(self, rng: random.Random, fault: Fault) -> None:
-        """Let a session die while one end, or both, take it for open."""
+        """Break a connection while one or both ends still consider it open."""
         sessions = self.network.sessions()
         if not sessions:
             return
@@ -199,7 +191,7 @@ class World:
             self.later(fault.length_s, end)
 
     def repeat(self, rng: random.Random, fault: Fault) -> None:
-        """End some sessions; what arrived last in them arrives once more in the next."""
+        """Reset some connections, and deliver their last messages again on the next ones."""
         done = False
         for process, peer in rng.sample(self.network.sessions(), min(len(self.network.sessions()), 4)):
             if rng.random() < 0.5:
@@ -209,7 +201,7 @@ class World:
             self.count(fault.kind)
 
     def slow(self, victim: ProcessId, fault: Fault, factors: Callable[[], tuple[float, float]]) -> None:
-        """Make a process's links slow for a while; `factors` draws those to and from it."""
+        """Slow a process's links. `factors` draws the inbound and outbound delay factors."""
         slow = self.network.faults.slow
         touched: Pairs = set()
         for other in self.nodes:
@@ -219,7 +211,7 @@ class World:
         self.later(fault.length_s, lambda: _forget(slow, touched))
 
     def usurp(self, fault: Fault) -> None:
-        """Cut the leader off from the other routers; crash its successor when that has decided."""
+        """Partition the leader from the other routers, and crash its successor after a few decisions."""
         leader = self.leader()
         if leader is None or not self.may_lose_router(leader):
             return
@@ -251,7 +243,7 @@ class World:
         watch()
 
     def heal(self) -> None:
-        """End every fault that is not for ever."""
+        """End all temporary faults."""
         self.network.heal(resets=False)
         for node in self.nodes.values():
             node.run_clock(1.0)
@@ -259,10 +251,9 @@ class World:
 
 
 def may_arrive_twice(message: Any) -> bool:
-    """Say whether a message may arrive again in a later session.
+    """Return whether a message may be duplicated on a later connection.
 
-    All but those that begin a session: a transport that let these be repeated
-    would let anyone resume another's session.
+    Handshakes may not: a transport that replayed them would let one process resume another's session.
     """
     return not isinstance(message, Hello | Welcome | Resume)
 

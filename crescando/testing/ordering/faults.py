@@ -1,4 +1,4 @@
-"""The faults of a simulated order: what each kind does to an `OrderSystem`."""
+"""How each kind of fault is injected into the ordering simulation."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ def _suspect(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _usurp(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    # What the old leader alone votes for must be several instances.
+    # Add load, so that the old leader alone votes in several instances.
     world.press(rng, 0.1)
     world.usurp(fault)
 
@@ -112,12 +112,12 @@ def _part_routers(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
 
 
 def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    """Let the leader not notice that its sessions with the routers are over; members come to it again."""
+    """Make a deposed leader deliver: it misses that its router connections closed, and members return."""
     leader = world.leader()
     faithful = [member for member in world.useful_members() if rng.random() < 0.5]
     if leader is None or not faithful:
         return
-    # What the leader sends to these is lost on its way, so that it has something to send again.
+    # Block the leader's messages to these members, so that it has something to retransmit.
     lost = {(leader, member) for member in faithful}
     world.network.faults.cut |= lost
     world.press(rng, 0.5)
@@ -131,8 +131,8 @@ def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
         for end in ends:
             if end is not None:
                 world.later(0.3 + fault.length_s, end)
-        # The faithful hear nothing of the others; and of the unfaithful, who would tell the
-        # leader that there is a higher ballot, the leader hears nothing.
+        # Keep the higher ballot hidden: the loyal members receive nothing from the other routers, and the
+        # leader receives nothing from them or from the other members.
         pairs = {(other, member) for other in others for member in faithful}
         pairs |= {(member, leader) for member in world.alive(faithful[0].role) if member not in faithful}
         pairs |= {(other, leader) for other in others}
@@ -143,7 +143,7 @@ def _deaf_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
     deadline_s = world.time.now_s() + 0.1 + world.election_s
 
     def watch() -> None:
-        """End the sessions of the faithful when another leader delivers: they come to the old one again."""
+        """Once a new leader delivers, reset the loyal members' connections to the old one."""
         delivering = world.watch.delivering
         is_overtaken = delivering is not None and delivering > old
         if is_overtaken or world.time.now_s() >= deadline_s:
@@ -163,7 +163,7 @@ def _restart_router(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
 
 
 def _add_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    """Start a router that stands by, and ask for it to be a member as soon as it can be reached."""
+    """Start a standby router, and request its membership until the leader proposes it."""
     if len(world.alive("router")) >= ROUTERS_MAX:
         return
     me = world.group.start_next(world.group.unused_node(), stale=False)
@@ -180,7 +180,7 @@ def _remove_router(world: OrderSystem, rng: random.Random, fault: Fault) -> None
 
 
 def _remove_wrongly(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    """Remove a live follower as if it had failed; it stops itself and returns as a new one."""
+    """Remove a live follower as if it had failed. It stops, and restarts as a new incarnation."""
     _remove(world, rng, fault, resizes=False)
 
 
@@ -206,7 +206,7 @@ def _remove_leader(world: OrderSystem, rng: random.Random, fault: Fault) -> None
 
 
 def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    """Begin a change, and crash the leader or another router before it is in force everywhere."""
+    """Begin a membership change, and crash a router before the change is in effect everywhere."""
     me = None
     if rng.random() < 0.5 and len(world.alive("router")) < ROUTERS_MAX:
         me = world.group.start_next(world.group.unused_node(), stale=False)
@@ -241,7 +241,7 @@ def _kill_in_change(world: OrderSystem, rng: random.Random, fault: Fault) -> Non
 
 
 def _isolated_change(world: OrderSystem, rng: random.Random, fault: Fault) -> None:
-    """Cut the leader off from the routers, and ask that one to remove another (it must not succeed alone)."""
+    """Partition the leader and have it remove another router, which must not succeed without a quorum."""
     leader = world.leader()
     others = [router for router in world.alive("router") if router != leader]
     if leader is None or len(others) < 2:
@@ -283,22 +283,24 @@ INJECTIONS: dict[str, Injection] = {
 }
 
 OPERATIONS = ("add_router", "remove_router", "remove_leader", "remove_wrongly")
-"""What an operator does, rather than what goes wrong."""
+"""The kinds that are operator actions, not failures."""
 
 FAULTS = frozenset(INJECTIONS.keys() - set(OPERATIONS))
 
 ORDER_KINDS = (*INJECTIONS, "usurp", *("kill_in_change", "isolated_change") * 2)
-"""Kinds of fault of a simulated order. Beside those of `faults.KINDS`:
+"""Kinds of fault in the ordering simulation; repeated entries are drawn more often.
 
-``restart_member`` returns as a new incarnation. ``half_open``: a session is
-over and one end or both do not know. ``repeat``: what arrived last in a
-session arrives again in the next. ``slow_reader``: only what comes in is slow.
-``clock_drift`` and ``clock_jump``: one process's clock alone. ``hold``: a
-destination withholds confirmations for a while; ``stuck``: for ever, until it
-is declared failed. ``suspect``: one that lives is declared failed.
-``deaf_leader``: the leader does not notice that its sessions with the other
-routers are over, while they do. ``restart_router`` returns as a new
-incarnation, which joins. The changes of the routers' membership count as soon
-as they are proposed; ``kill_in_change`` and ``isolated_change`` are faults
-that fall into one. Named again: what is drawn more often.
+In addition to those in `harness.faults.KINDS`:
+
+- ``restart_member``, ``restart_router``: a crash, after which a new incarnation joins.
+- ``half_open``: a connection breaks without one or both ends noticing.
+- ``repeat``: the last messages of a connection arrive again on the next.
+- ``slow_reader``: only a process's inbound links are slow.
+- ``clock_drift``, ``clock_jump``: affect the clock of one process.
+- ``hold``, ``stuck``: a destination withholds confirmations for a while, or until it is declared failed.
+- ``suspect``: a live process is declared failed.
+- ``deaf_leader``: the leader's connections to the other routers are half-open at its end.
+- ``kill_in_change``, ``isolated_change``: a crash or partition during a membership change.
+
+A membership change is counted when it is proposed.
 """

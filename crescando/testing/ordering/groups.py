@@ -1,8 +1,7 @@
-"""A small Config for simulations of the order alone: processes, in groups that change.
+"""The default scenario of the ordering simulation: a small Config that routes to groups of processes.
 
-The least that still makes every rule of the order matter: destinations and
-scopes depend on all earlier configuration messages, some messages are refused,
-processes join, leave, move and are declared failed.
+It is the minimum that exercises every ordering rule: destinations and scopes depend on all earlier
+configuration messages, some messages are refused, and processes join, leave, move and are declared failed.
 """
 
 from __future__ import annotations
@@ -23,21 +22,21 @@ from crescando.types import FULL_RING, RING_MAX, KeyRange, MessageKind, ProcessI
 
 
 class Enter(msgspec.Struct, frozen=True, array_like=True, tag="enter"):
-    """The sender joins, into the smallest group."""
+    """Adds the sender to the smallest group."""
 
 
 class Leave(msgspec.Struct, frozen=True, array_like=True, tag="leave"):
-    """The sender leaves."""
+    """Removes the sender."""
 
 
 class Accuse(msgspec.Struct, frozen=True, array_like=True, tag="accuse"):
-    """Another process has failed; one word is enough."""
+    """Declares another process failed; no vote is needed."""
 
     accused: ProcessId
 
 
 class Move(msgspec.Struct, frozen=True, array_like=True, tag="move"):
-    """A process changes its group."""
+    """Moves a process to another group."""
 
     process: ProcessId
     group: int
@@ -49,16 +48,16 @@ _STATE = msgspec.msgpack.Decoder(tuple[tuple[tuple[ProcessId, ...], ...], bool])
 
 @dataclass(frozen=True, slots=True)
 class Groups:
-    """Route a write to all of one group, and a read to one of it.
+    """A Config that routes a write to all members of one group, and a read to one of them.
 
     Parameters
     ----------
     groups : tuple of tuple of ProcessId
-        Each ascending; a data message's `table` names one by its index. The
-        members of a group of n hold the n-ths of the ring, in order.
-    tells_all : bool
-        Whether everyone is told of every change; else only the members, before and
-        after, of the groups that it changes: others may lag far behind it.
+        The sorted members of each group, which split the ring evenly in that order. A data message's `table`
+        is the index of its group.
+    notifies_all : bool
+        Whether a configuration message goes to all processes. Otherwise it goes only to the old and new
+        members of the groups that it changes, so that others can lag far behind.
     """
 
     groups: tuple[tuple[ProcessId, ...], ...]
@@ -66,28 +65,20 @@ class Groups:
 
     @classmethod
     def of(cls, processes: Sequence[ProcessId], n_groups: int, *, tells_all: bool = True) -> Self:
-        """Deal processes out to groups."""
+        """Assign processes to groups round-robin."""
         dealt: list[list[ProcessId]] = [[] for _ in range(n_groups)]
         for index, process in enumerate(sorted(processes)):
             dealt[index % n_groups].append(process)
         return cls(tuple(tuple(group) for group in dealt), tells_all)
 
     def is_member(self, process: ProcessId) -> bool:
-        """Say whether a process is in some group."""
         return any(process in group for group in self.groups)
 
     def members(self) -> frozenset[ProcessId]:
-        """Give everyone."""
         return frozenset(process for group in self.groups for process in group)
 
     def destset(self, message: Message) -> Mapping[ProcessId, Scope]:
-        """Give the group's members, or those who are told of a configuration message.
-
-        Raises
-        ------
-        Refusal
-            If the group is empty or unknown, or the change makes no sense.
-        """
+        """Return the destinations; raise `Refusal` for an empty or unknown group or an invalid change."""
         if message.kind is MessageKind.CONFIG:
             return dict.fromkeys(sorted(self._told(self._after(message))), ())
         if not 0 <= message.table < len(self.groups) or not self.groups[message.table]:
@@ -100,24 +91,20 @@ class Groups:
         }
 
     def apply(self, message: Message) -> Self:
-        """Give the groups after a configuration message."""
         return self._after(message)
 
     def suspects(self, message: Message) -> frozenset[ProcessId]:
-        """Give the leaver or the accused."""
+        """Return the process that leaves or is accused."""
         return self.members() - self._after(message).members()
 
     def encode(self) -> bytes:
-        """Give the canonical encoding."""
         return msgspec.msgpack.encode((self.groups, self.tells_all))
 
     @classmethod
     def decode(cls, data: bytes) -> Self:
-        """Give what `encode` wrote."""
         return cls(*_STATE.decode(data))
 
     def digest(self) -> bytes:
-        """Give a digest of the encoding."""
         return hashlib.blake2b(self.encode(), digest_size=16).digest()
 
     def _told(self, after: Self) -> set[ProcessId]:
@@ -153,14 +140,14 @@ class Groups:
 
 
 def _overlap(ranges: Scope, index: int, n: int) -> Scope:
-    """Give what the `index`-th of `n` equal parts of the ring has of some ranges."""
+    """Intersect `ranges` with part `index` of `n` equal parts of the ring."""
     first, last = index * (RING_MAX + 1) // n, (index + 1) * (RING_MAX + 1) // n - 1
     cut = (KeyRange(max(low, first), min(high, last)) for low, high in ranges)
     return tuple(piece for piece in cut if piece.low <= piece.high)
 
 
 class GroupsScenario:
-    """Processes that send each other small messages, and move about; a `Scenario`."""
+    """A `Scenario` of small reads, writes and group changes, some of them invalid."""
 
     judge = GroupsTwin()
 

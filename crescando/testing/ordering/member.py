@@ -1,4 +1,4 @@
-"""An application process of a simulated order: sends what it is told to, and confirms when it likes."""
+"""A minimal application process for the ordering simulation."""
 
 from __future__ import annotations
 
@@ -15,14 +15,9 @@ from crescando.types import ProcessId
 
 
 class Member:
-    """A `ProcessCore` around a multicast end point, and nothing else.
+    """A `ProcessCore` that only wraps a multicast endpoint.
 
-    Parameters
-    ----------
-    me : ProcessId
-    multicast : RecordedMulticast
-    rng : random.Random
-        Source of the replica offsets of its messages.
+    The world decides what it sends and when it withholds confirmations. `rng` draws its replica offsets.
     """
 
     def __init__(self, me: ProcessId, multicast: RecordedMulticast, rng: random.Random) -> None:
@@ -33,7 +28,7 @@ class Member:
         self._stop = ""
 
     def submit(self, drafts: Sequence[Draft]) -> None:
-        """Send messages, in one submission."""
+        """Submit messages as one batch."""
         first = self.multicast.next_number
         messages = [
             Message(self.me, first + i, d.kind, d.table, d.ranges, self.rng.randrange(1 << 16), d.payload)
@@ -42,7 +37,7 @@ class Member:
         self.multicast.submit(submission(messages, acknowledged=self.multicast.acknowledged))
 
     def hold(self, hold: bool) -> None:
-        """Hold confirmations back, or no more; one that is stuck holds them for ever."""
+        """Withhold or release confirmations. A stuck member always withholds them."""
         self.multicast.hold_confirms(hold or self.is_stuck)
 
     def on_start(self, now_s: float) -> None:
@@ -61,7 +56,7 @@ class Member:
         self.multicast.on_message(peer, message, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Nothing is executed here."""
+        """Unused: a member has no engine."""
 
     def flush(self, now_s: float) -> Output:
         for event in self.multicast.take_events():

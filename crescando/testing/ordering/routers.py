@@ -1,8 +1,7 @@
-"""The routers of a simulated order: who there are, who has died, and how the group changes.
+"""Start the routers of the ordering simulation and change their membership.
 
-Rules of the file: nothing is asked of the group that would leave it without a
-majority of live routers that hold the order, in any membership that governs or
-may come to govern: a change that is voted for somewhere may yet be decided.
+Crashes and changes must leave a majority of live, caught-up routers in every membership that is or may come
+into effect. That includes undecided changes, since one vote can still lead to a decision.
 """
 
 from __future__ import annotations
@@ -37,12 +36,7 @@ class RoutedWorld(World):
 
 
 class RouterGroup:
-    """The routers of one `RoutedWorld`.
-
-    Parameters
-    ----------
-    world : RoutedWorld
-    """
+    """The routers of one `RoutedWorld`. `joiners` holds those that have not learned their membership yet."""
 
     def __init__(self, world: RoutedWorld) -> None:
         self.world = world
@@ -53,7 +47,7 @@ class RouterGroup:
     # Starting.
 
     def start(self, me: ProcessId, known: tuple[ProcessId, ...]) -> None:
-        """Start a router that knows of some others, by birth or by hearsay."""
+        """Start a router with `known` as its initial membership. If it is not in `known`, it must join."""
         world = self.world
         rng = random.Random(f"{world.seed}/{me}")
         replica = world.factories.replica(me, Membership(0, known), world.spec.paxos, rng)
@@ -69,13 +63,13 @@ class RouterGroup:
         world.add(core)
 
     def start_next(self, node: str, *, stale: bool) -> ProcessId:
-        """Start the next incarnation of a node; `stale`: it knows only the first members."""
+        """Start a node's next incarnation. With `stale`, it knows only the founding routers."""
         me = ProcessId("router", node, self._incarnations.get(node, 0) + 1)
         self.start(me, self.founders if stale else self.newest().members)
         return me
 
     def return_later(self, router: ProcessId, length_s: float, *, stale: bool = False) -> None:
-        """Let a router that has stopped come back as a new incarnation, which joins."""
+        """Restart a stopped router as a new incarnation after a delay."""
 
         def come_back() -> None:
             if self._incarnations[router.node] == router.incarnation:
@@ -84,39 +78,39 @@ class RouterGroup:
         self.world.later(length_s, come_back)
 
     def return_all(self) -> None:
-        """Let every node that has no live router come back at once."""
+        """Restart every node that has no live router."""
         alive = {router.node for router in self.world.alive("router")}
         for node in sorted(self._incarnations.keys() - alive):
             self.start_next(node, stale=False)
 
     def unused_node(self) -> str:
-        """Give a name that no router had."""
+        """Return an unused node name."""
         return f"r{len(self._incarnations) + 1}"
 
     def knows_a_founder(self) -> bool:
-        """Whether one that knows only the first members would find a live one."""
+        """Return whether a founding router is alive, so that a stale joiner can find the group."""
         return any(self.world.nodes[router].is_alive for router in self.founders)
 
-    # Looking.
+    # Inspection.
 
     def is_member(self, router: Router[Any]) -> bool:
-        """Whether a router has learned that it is a member; one that stands by may hold an old state."""
+        """Return whether a router has learned that it is a member. A standby's state may be outdated."""
         return bool(router.broadcast.is_member)  # type: ignore[attr-defined]
 
     def members(self) -> Iterator[Router[Any]]:
-        """Give the live routers that are members and hold the order."""
+        """Yield the live routers that know they are members."""
         for process in self.world.alive("router"):
             router = self.world.router(process)
             if self.is_member(router):
                 yield router
 
     def newest(self) -> Membership:
-        """Give the newest membership that any live router has learned."""
+        """Return the newest membership that any live member has learned."""
         known = [router.broadcast.membership for router in self.members()]
         return max(known, key=lambda membership: membership.number, default=Membership(0, self.founders))
 
     def possible(self) -> list[tuple[ProcessId, ...]]:
-        """Give the members of every membership that governs somewhere, or may come to."""
+        """Return the members of every membership that is in effect on some router, or may come into effect."""
         found: dict[tuple[ProcessId, ...], None] = {}
         for router in self.members():
             memberships = router.broadcast.memberships  # type: ignore[attr-defined]
@@ -133,7 +127,7 @@ class RouterGroup:
                 yield vote.value
 
     def is_changing(self) -> bool:
-        """Whether a change is voted for, not in force everywhere, or a member holds nothing yet."""
+        """Return whether a change is undecided or not in effect everywhere, or a member is still joining."""
         newest = self.newest()
         if any(member in self.uninformed for member in newest.members):
             return True
@@ -146,21 +140,21 @@ class RouterGroup:
         )
 
     def may_lose(self, router: ProcessId) -> bool:
-        """Say whether every possible membership keeps a majority without a router."""
+        """Return whether every possible membership keeps a majority without a router."""
         return all(self._is_able(members, {router}) for members in self.possible())
 
     def _is_able(self, members: tuple[ProcessId, ...], gone: set[ProcessId]) -> bool:
         able = [router.me for router in self.members() if router.me in members and router.me not in gone]
         return 2 * len(able) > len(members)
 
-    # Changing.
+    # Membership changes.
 
     def ask(self, asked: ProcessId, change: Change) -> bool:
-        """Ask a router for a change; gives whether it proposed it."""
+        """Request a change from a router; return whether it proposed it."""
         return self.world.router(asked).broadcast.request_change(change) == ""
 
     def add(self, asked: ProcessId, router: ProcessId) -> bool:
-        """Ask for one member more."""
+        """Request the addition of a member, unless the larger group would lack a live majority."""
         members = self.newest().members
         able = len([known for known in self.members() if known.me in members])
         if len(members) >= ROUTERS_MAX or 2 * able <= len(members) + 1:
@@ -168,7 +162,7 @@ class RouterGroup:
         return self.ask(asked, Change(self.newest().number, add=router, resizes=True))
 
     def remove(self, asked: ProcessId, router: ProcessId, *, resizes: bool) -> bool:
-        """Ask for the removal of a member, dead or alive."""
+        """Request the removal of a member, unless the smaller group would lack a live majority."""
         newest = self.newest()
         after = tuple(member for member in newest.members if member != router)
         if len(after) < LEAST_ROUTERS or router not in newest.members or not self._is_able(after, set()):
@@ -176,7 +170,7 @@ class RouterGroup:
         return self.ask(asked, Change(newest.number, remove=router, resizes=resizes))
 
     def is_whole(self) -> bool:
-        """Whether no live router waits for a place that is free, and no change is in flight."""
+        """Return whether no change is in flight and no live joiner is waiting for a vacancy that exists."""
         leader = self.world.leader()
         if leader is None or self.is_changing():
             return False

@@ -30,19 +30,19 @@ from crescando.testing.ordering.world import OrderWorld
 from crescando.types import ProcessId
 
 ORDER_SPAN_S = 2.5
-"""Virtual time of load and faults."""
+"""The virtual duration of load and faults."""
 
 ORDER_LIVENESS_S = 30.0
-"""Virtual time after healing within which everything must have come to an end."""
+"""The virtual time after healing within which every message must reach an outcome."""
 
 ORDER_EVENTS_MAX = 60_000
-"""More events than this mean that something goes round in circles."""
+"""A run that reaches this number of events is considered livelocked."""
 
 LENGTHS_S = (0.02, 0.1, 0.5, 1.2)
 
 
 def draw_order_faults(seed: int, kinds: tuple[str, ...] = ORDER_KINDS) -> list[Fault]:
-    """Give the schedule of a seed."""
+    """Return a seed's fault schedule."""
     rng = random.Random(f"{seed}/faults")
     return draw_faults(rng, span_s=ORDER_SPAN_S, kinds=kinds, lengths_s=LENGTHS_S, n_max=9)
 
@@ -77,7 +77,7 @@ def run_order_seed(
 
 
 def run_order(world: OrderWorld, faults: Sequence[Fault]) -> None:
-    """Let a world run under a schedule, heal it, and let it come to rest."""
+    """Run a world under a fault schedule, then heal it and run it until it is quiescent."""
     for fault in faults:
         world.time.call_at(fault.when_s, partial(world.inject, fault))
     world.time.run_until(ORDER_SPAN_S, events_max=ORDER_EVENTS_MAX)
@@ -91,9 +91,9 @@ def run_order(world: OrderWorld, faults: Sequence[Fault]) -> None:
 
 
 def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
-    """Say what was wrong in a run, and count what happened in it."""
+    """Run the checkers on a finished world and collect its counters."""
     trace = world.trace
-    # Routers that took a snapshot over did not learn what it skipped; agreement is checked apart.
+    # Merge all routers' decisions, since snapshots skip instances. Agreement is checked separately.
     by_instance = {instance: batch for known in trace.learned.values() for instance, batch in known}
     learned = sorted(by_instance.items())
     q = judge_order(learned, world.scenario.view(world.genesis), world.scenario.judge)
@@ -112,7 +112,7 @@ def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
         ),
     ]
     if world.time.n_events >= ORDER_EVENTS_MAX:
-        # Nothing can be told of the end of a run that was broken off.
+        # Liveness cannot be checked on a truncated run.
         violations.append(
             f"rest: the simulation did not finish within {ORDER_EVENTS_MAX} events "
             f"({world.time.now_s():.1f} s)"
@@ -127,7 +127,7 @@ def judge_world(world: OrderWorld, faults: Sequence[Fault]) -> Verdict:
 
 
 def _check_rest(world: OrderWorld) -> Violations:
-    """Nothing is kept of what is over, and all routers hold the same Config."""
+    """Check that the membership is complete, routers retain no stable batches, and their Configs agree."""
     found: Violations = []
     configs: dict[bytes, list[ProcessId]] = {}
     leader = world.leader()

@@ -1,7 +1,6 @@
-"""Counts rare situations while a world runs, from what its routers send, learn and hold.
+"""Count rare protocol situations, to measure the coverage of a soak.
 
-Rules of the file: it only looks. A situation counts when it is there, not when
-a schedule meant to bring it about.
+The observer does not affect the run. It counts situations that occur, not faults meant to cause them.
 """
 
 from __future__ import annotations
@@ -23,29 +22,21 @@ SITUATIONS = (
     "full_window_at_suspicion",
     "trim_beside_joiner",
 )
-"""Every situation that a soak must meet often enough.
+"""The situations that a long soak must reach often enough. The less obvious ones are:
 
-``hole_at_takeover``: what a deposed leader alone had voted for is decided after
-all, behind an instance that its successor has decided otherwise, so that
-numbers of its senders are missing before it. (Of instances none can be missing:
-sessions are FIFO and what is open is sent again in order, so whoever has voted
-for an instance has voted for, or learned, all that the same ballot proposed
-before it.) ``two_leaders_deliver``: a leader sends deliveries after
-one of a higher ballot has. ``duplicate_at_other_borders``: numbers come a
-second time, in a submission that begins or ends elsewhere than the first.
-``trim_beside_joiner``: a member forgets decided values while a router that
-lives wishes to join and holds nothing yet; counted once a joiner.
+- ``hole_at_takeover``: a value for which only a deposed leader voted is decided after an instance that its
+  successor decided differently, which leaves a gap in a sender's message numbers. Instances themselves have
+  no gaps: connections are FIFO and open instances are resent in order, so a router that voted in an instance
+  has voted in or learned all earlier ones of that ballot.
+- ``two_leaders_deliver``: a leader sends deliveries after one with a higher ballot has.
+- ``duplicate_at_other_borders``: messages are learned again in a submission with different boundaries.
+- ``trim_beside_joiner``: a member trims its log while a live router is waiting to join. Counted once per
+  joiner.
 """
 
 
 class Watch:
-    """Counts situations of one `RoutedWorld`.
-
-    Attributes
-    ----------
-    delivering : Ballot or None
-        The highest ballot of which a delivery was sent.
-    """
+    """Counts the situations of one `RoutedWorld`. `delivering` is the highest ballot of any delivery sent."""
 
     def __init__(self, world: RoutedWorld) -> None:
         self._world = world
@@ -57,7 +48,7 @@ class Watch:
         self._trimmed_beside: set[ProcessId] = set()
 
     def on_send(self, sender: ProcessId, receiver: ProcessId, message: Any) -> None:
-        """Look at a message that a process sends."""
+        """Detect a delivery from a superseded leader."""
         if type(message) is not Deliver:
             return
         ballot = message.ballot
@@ -68,7 +59,7 @@ class Watch:
             self._world.count("two_leaders_deliver")
 
     def after_router_turn(self, router: Router[Any]) -> None:
-        """Look at a router's state."""
+        """Detect log trimming during a join, and the suspicion of a live sender with unlogged messages."""
         self._look_at_trim(router)
         departed = router.mseq.departed
         if len(departed) == self._departed.get(router.me):
@@ -91,13 +82,13 @@ class Watch:
             return
         self._trimmed[router.me] = learner.trimmed
         for joiner in self._world.group.uninformed:
-            # A joiner's own trimming is that of the snapshot that it was given.
+            # A joiner itself trims only by installing a snapshot.
             if joiner not in self._trimmed_beside and self._world.nodes[joiner].is_alive:
                 self._trimmed_beside.add(joiner)
                 self._world.count("trim_beside_joiner")
 
     def before_suspicion(self, victim: ProcessId) -> None:
-        """Look at the leader when a suspicion is about to be submitted."""
+        """Detect a suspicion submitted while the leader's window is full and waits for the victim."""
         leader = self._world.leader()
         if leader is None:
             return
@@ -108,7 +99,7 @@ class Watch:
 
 
 def odd_duplicates(learned: list[tuple[int, Batch | None]]) -> int:
-    """Count submissions whose numbers were learned before within other borders."""
+    """Count submissions that overlap an earlier one of their sender but have different boundaries."""
     found = 0
     seen: dict[ProcessId, list[tuple[int, int]]] = {}
     for _, batch in learned:

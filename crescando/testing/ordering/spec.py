@@ -19,7 +19,7 @@ class OrderSpec:
 
     @classmethod
     def draw(cls, rng: random.Random) -> OrderSpec:
-        """Draw settings that make batches, windows, lags and slices small often."""
+        """Draw settings, often with limits small enough to be reached."""
         spec = cls(
             routers=rng.choice((3, 3, 3, 5)),
             paxos=PaxosTiming(
@@ -42,5 +42,5 @@ class OrderSpec:
 
 
 def with_small_slices(limits: RouterLimits) -> RouterLimits:
-    """Let routers with small batches make up for what they did not route in small slices too."""
+    """With small batches, also make a router catch up on unrouted instances in small slices."""
     return replace(limits, slice_instances=2) if limits.batch_messages <= 8 else limits

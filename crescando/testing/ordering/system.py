@@ -1,12 +1,11 @@
-"""The ordering path alone under one seed: real routers, real application processes, nothing above.
+"""A simulated system of real routers and minimal application processes, called members.
 
-A world small enough that thousands of seeds take minutes. Members submit small
-messages, are destinations, confirm at their own pace, leave, and come back as
-new incarnations; what they send and where it goes is a `Scenario`'s business.
+It is small enough to run thousands of seeds in minutes. Members send and receive small messages, delay
+confirmations, leave and restart. A `Scenario` supplies the messages and the Config.
 
-A few members are *wardens*: they send no data, only accusations of those that
-have failed. A warden's word must get through whatever the window of data holds;
-another member's waits behind that member's own data.
+One or two members are *monitors*. Like supervisors, they send only accusations of failed processes, which
+must get through even when the data window is full. Another member's accusation would wait behind its own
+data.
 """
 
 from __future__ import annotations
@@ -35,26 +34,23 @@ BURSTS_PER_S = 4.0
 
 
 def _decode_all(sender: ProcessId, receiver: ProcessId, denial: str) -> Decode:
-    """Give the decoder of any message: members are of a role that no cluster has."""
+    """Return a decoder that accepts any message, since the members' role has no wire permissions."""
     return wire.decode
 
 
 class OrderSystem(RoutedWorld):
     """Simulated routers and members, with the operations that faults are built from.
 
+    Optional settings are drawn from the seed by default.
+
     Parameters
     ----------
-    seed : int
-    scenario : Scenario
-    factories : Factories, optional
-    spec : OrderSpec, optional
-        Drawn from the seed by default.
     codec : bool, optional
-        Whether every message crosses as bytes; drawn by default.
+        Whether messages are serialised.
     delay_s : tuple of float, optional
-        Least and greatest delay of a message; drawn by default.
+        The minimum and maximum delay of a message.
     turn_s : float, optional
-        Greatest delay of a process's turn; drawn by default.
+        The maximum delay of a process's turn.
     """
 
     def __init__(
@@ -115,14 +111,14 @@ class OrderSystem(RoutedWorld):
         return member
 
     def join(self, node: str, role: str) -> Member:
-        """Start a process that joins by its first message, as the next incarnation of its name."""
+        """Start a node's next incarnation and submit its join message."""
         incarnation = self._incarnations.get((role, node), 0) + 1
         member = self._start_member(ProcessId(role, node, incarnation))
         payload = self.scenario.join(member.me)
         self._submit(member, [Draft(MessageKind.CONFIG, -1, (), payload)])
         return member
 
-    # What members do.
+    # Workload.
 
     def _burst_later(self, member: Member) -> None:
         self.later(member.rng.expovariate(BURSTS_PER_S), lambda: self._burst(member))
@@ -151,11 +147,11 @@ class OrderSystem(RoutedWorld):
         node.when_running(submit)
 
     def living(self) -> list[ProcessId]:
-        """Give every live process, in order."""
+        """Return all live processes, sorted."""
         return sorted(process for process, node in self.nodes.items() if node.is_alive)
 
     def useful_members(self) -> list[ProcessId]:
-        """Give the live members that nobody has a reason to suspect."""
+        """Return the live members that are not due to be accused."""
         return sorted(p for p in self.members if self.nodes[p].is_alive and p not in self.failing)
 
     def after_turn(self, core: ProcessCore) -> None:
@@ -177,7 +173,7 @@ class OrderSystem(RoutedWorld):
         return self.group.may_lose(router)
 
     def return_later(self, process: ProcessId, length_s: float) -> None:
-        """Let a process that has stopped come back as a new incarnation."""
+        """Restart a stopped member as a new incarnation after a delay."""
 
         def come_back() -> None:
             if self._incarnations[process.role, process.node] == process.incarnation:
@@ -186,12 +182,12 @@ class OrderSystem(RoutedWorld):
         self.later(length_s, come_back)
 
     def hold(self, victim: ProcessId, fault: Fault) -> None:
-        """Let a member withhold its confirmations for a while."""
+        """Make a member withhold its confirmations for the duration of the fault."""
         self.hold_for(victim, fault.length_s)
         self.count(fault.kind)
 
     def press(self, rng: random.Random, length_s: float) -> None:
-        """Let every member that sends data send more of it for a while."""
+        """Schedule extra submissions by all members except monitors."""
         for process in self.useful_members():
             member = self.members[process]
             if process.node not in self.wardens:
@@ -199,12 +195,12 @@ class OrderSystem(RoutedWorld):
                     self.later(rng.uniform(0.0, length_s), partial(self._send_some, member))
 
     def hold_for(self, victim: ProcessId, length_s: float) -> None:
-        """Let a member withhold its confirmations for a while; part of another fault."""
+        """Make a member withhold its confirmations for a while, without counting a fault."""
         self._hold(victim, True)
         self.later(length_s, lambda: self._hold(victim, False))
 
     def try_until(self, attempt: Callable[[], bool], fault: Fault | None, *, every_s: float) -> None:
-        """Try something until it succeeds, twenty times at most; count the fault when it does."""
+        """Retry an action up to twenty times, and count the fault when it succeeds."""
 
         def again(left: int) -> None:
             if not self.is_loaded:
@@ -225,28 +221,28 @@ class OrderSystem(RoutedWorld):
         self.nodes[victim].pump.need_turn()
 
     def get_stuck(self, victim: ProcessId, fault: Fault) -> None:
-        """Let a member withhold its confirmations until it is declared failed."""
+        """Make a member withhold its confirmations until it is declared failed."""
         self.members[victim].is_stuck = True
         self._hold(victim, True)
         self.count(fault.kind)
         self.accuse_later(victim, fault.length_s)
 
     def suspect_wrongly(self, accuser: ProcessId, victim: ProcessId, fault: Fault) -> None:
-        """Let a member accuse another that lives, while that one sends."""
+        """Make a member accuse a live one that has a message in flight."""
         member = self.members[victim]
         if victim.node not in self.wardens:
-            # A warden's accusations must never wait behind data, as a super sends none.
+            # Monitors send no data, so that their accusations never wait behind it.
             self._submit(member, [self.scenario.draw(member.rng, victim, sorted(self.members))])
         self._accuse(accuser, victim)
         self.count(fault.kind)
 
     def accuse_later(self, victim: ProcessId, length_s: float) -> None:
-        """Let some member find out that another has failed."""
+        """Mark a member as failed, and have it accused after a delay."""
         self.failing[victim] = None
         self.later(length_s, self.accuse_failing)
 
     def accuse_failing(self) -> None:
-        """Let a live member accuse each process that has failed, unless one did so just now."""
+        """Make a monitor accuse each failed member, at most once a second until it is suspected."""
         suspected = self.suspected()
         for victim in self.failing:
             if victim in suspected or self.time.now_s() < self._accused_s.get(victim, -1.0) + 1.0:
@@ -261,10 +257,10 @@ class OrderSystem(RoutedWorld):
         payload = self.scenario.suspect(victim)
         self._submit(self.members[accuser], [Draft(MessageKind.CONFIG, -1, (), payload)])
 
-    # The end.
+    # Recovery.
 
     def heal(self) -> None:
-        """End every fault that is not for ever, and all load; in half of the seeds the dead return."""
+        """End temporary faults and the workload. In half of the seeds, also restart crashed routers."""
         super().heal()
         self.is_loaded = False
         if self.is_healed_whole:
@@ -273,7 +269,7 @@ class OrderSystem(RoutedWorld):
             self._hold(process, False)
 
     def look_after(self) -> None:
-        """Do what the living do about the dead: accuse them; let a warden return if none is left."""
+        """Accuse all dead members, restarting a monitor if none is left."""
         suspected = self.suspected()
         for process in self.members:
             if not self.nodes[process].is_alive and process not in suspected:
@@ -285,7 +281,7 @@ class OrderSystem(RoutedWorld):
         self.accuse_failing()
 
     def is_at_rest(self) -> bool:
-        """Whether every live member knows what became of all it has sent, and routers keep nothing of it."""
+        """Return whether all healthy members have their outcomes and the routers have nothing pending."""
         for process in self.useful_members():
             multicast = self.members[process].multicast
             if multicast.n_unstable or multicast.has_events:

@@ -1,7 +1,7 @@
 """Simulation of whole clusters from one seed, in virtual time.
 
 Entry point: `run.run_seed`.
-Reading order: run, cluster, elastic, loading, crash_matrix.
+Reading order: run, cluster, elastic, stages, crash_matrix, transactions.
 """
 
 from crescando._moved import old_names

@@ -1,9 +1,7 @@
-"""A whole cluster of real cores under one seed, virtual time and faults.
+"""A simulated cluster with a fixed ring, its clients and its faults.
 
-The cores, the pump and the parts list are those of every other way to run;
-only the clock, the network and the moment at which slow work is done belong to
-the simulation. One seed decides everything, so a failing run is repeated by
-its number alone.
+The cores, the pump and the assembly are those of production. Only the clock, the network and the timing of
+engine work are simulated, so the seed alone reproduces a run.
 """
 
 from __future__ import annotations
@@ -55,42 +53,40 @@ from crescando.transport.simulated import SimulatedNetwork, VirtualTime
 from crescando.types import KeyRange, MessageKind, ProcessId
 
 SAMPLED = 0.1
-"""Share of a storage process's turns after which its engine is looked at, if it has executed anything."""
+"""The probability of sampling an engine after a turn, if it has executed anything since its last sample."""
 
 Outcome = ReadOutcome | WriteOutcome | Exception
 
 
 @dataclass(slots=True)
 class ClientScript:
-    """What one simulated client does: bursts of operations until a time."""
+    """A simulated client and the record of its operations, by token."""
 
     core: Client
     rng: random.Random
     next_token: int = 1
     steps: dict[int, Step] = field(default_factory=dict)
     numbers: dict[int, int] = field(default_factory=dict)
-    """The message number, the last one if sent again, of each token that was submitted."""
+    """The message number of each operation; the latest if it was resubmitted."""
     asked: dict[int, Asked] = field(default_factory=dict)
-    """What was known when each read outside the order was asked for."""
+    """The freshness bounds of each snapshot or basic read."""
     seen: int = -1
-    """The highest position that the client has been told."""
+    """The highest position that the client has seen."""
     only_reads: bool = False
-    """Whether it leaves its writes out, behind which its reads would have to wait."""
+    """Whether it skips its writes, which its reads would have to wait for."""
 
 
 class SimulatedCluster(World):
-    """A cluster, its clients and its faults, all under one seed.
+    """A cluster, its clients and its faults, determined by one seed.
 
     Parameters
     ----------
-    seed : int
     engine : callable
-        Makes an engine per storage process; given the arcs it owns by the cluster.
-    factories : Factories
+        Creates each storage process's engine.
     spec : ClusterSpec, optional
         Drawn from the seed by default.
     codec : bool, optional
-        Whether every message crosses as bytes; drawn by default.
+        Whether messages are serialised; drawn by default.
     """
 
     def __init__(
@@ -132,7 +128,7 @@ class SimulatedCluster(World):
         self.told = Told()
         self.samples: list[Sample] = []
         self._executed: dict[ProcessId, int] = {}
-        # Its own source: how often anybody looks changes nothing of the run.
+        # A separate generator, so that sampling does not change the run.
         self._looking = random.Random(f"{seed}/looking")
         self.workload = Workload(SCHEMA.with_ids(0))
         self._engine = engine
@@ -140,7 +136,7 @@ class SimulatedCluster(World):
 
     @property
     def first_config(self) -> Rubberband:
-        """The configuration that the cluster started with."""
+        """The initial Config."""
         assert isinstance(self.assembly.config, Rubberband)
         return self.assembly.config
 
@@ -179,7 +175,7 @@ class SimulatedCluster(World):
             self.start(me)
 
     def start(self, me: ProcessId) -> None:
-        """Start a storage or super process: one of the first, or one that joins."""
+        """Start a storage process or supervisor, either a founder or a joiner."""
         if me.role == "super":
             self.add(self.assembly.super_(me))
             return
@@ -188,7 +184,7 @@ class SimulatedCluster(World):
         self.add(self.assembly.storage(me), engine)
 
     def make_engine(self, me: ProcessId) -> Engine:
-        """Give the engine of a storage process."""
+        """Create the engine of a storage process."""
         return self._engine()
 
     # Clients.
@@ -203,14 +199,14 @@ class SimulatedCluster(World):
         return script
 
     def configure(self, script: ClientScript, message: Any) -> int | None:
-        """Let a client submit a configuration message; gives its number if it is."""
+        """Submit a configuration message; return its number, or None if the client did not send it."""
         number = script.core.configure(script.next_token, encode_message(message))
         script.next_token += 1
         self.nodes[script.core.me].pump.need_turn()
         return number
 
     def burst(self, script: ClientScript, n: int) -> None:
-        """Let a client submit some operations, and perhaps a configuration message among them."""
+        """Submit up to `n` random operations, occasionally with a schema change between them."""
         for _ in range(n):
             if script.rng.random() < 0.06 and not script.only_reads:
                 self.configure(script, self._scratch_message(script))
@@ -221,12 +217,12 @@ class SimulatedCluster(World):
         self.nodes[script.core.me].pump.need_turn()
 
     def _isolation(self, script: ClientScript) -> Isolation:
-        """Draw how a read is placed."""
+        """Draw a read's isolation level."""
         drawn = script.rng.random()
         return "snapshot" if drawn < 0.4 else "basic" if drawn < 0.65 else "sequential"
 
     def ask(self, script: ClientScript, request: Request, isolation: Isolation = "sequential") -> int:
-        """Let a client submit one operation; gives its token."""
+        """Submit one operation and return its token."""
         token, script.next_token = script.next_token, script.next_token + 1
         script.steps[token] = self.workload.interpret_request(request)
         if isolation != "sequential":
@@ -239,7 +235,7 @@ class SimulatedCluster(World):
         return token
 
     def _scratch_message(self, script: ClientScript) -> Any:
-        """Give a configuration message about tables that nothing else uses."""
+        """Draw a schema change for a table that the workload does not use."""
         name = f"scratch_{script.core.me.node}_{script.rng.randrange(2)}"
         roll = script.rng.random()
         if roll < 0.5:
@@ -253,7 +249,7 @@ class SimulatedCluster(World):
         return DropTable(name)
 
     def after_turn(self, core: ProcessCore) -> None:
-        """Collect what a client's users wait for; look at what an engine holds, now and then."""
+        """Sample a storage process's engine, or collect a client's completions."""
         if isinstance(core, Storage):
             self._look_at(core)
         if isinstance(core, Client):
@@ -275,17 +271,17 @@ class SimulatedCluster(World):
                     self.told.tell(script.seen, self.time.now_s())
 
     def hear(self, core: Client, completion: Completion) -> None:
-        """Take what a client is told, whatever it is."""
+        """Hook that observes every completion."""
 
     def on_completion(self, key: tuple[ProcessId, int], completion: Completion) -> bool:
-        """Take what a client is told of what is no operation of the workload; False if it is one."""
+        """Hook for completions outside the workload; return True if it handled this one."""
         return False
 
     def before_judging(self, q: Judgement) -> None:
-        """Say what messages mean that are no operations of the workload."""
+        """Hook that registers model steps for log entries outside the workload."""
 
     def _look_at(self, core: Storage) -> None:
-        """Take a sample of an engine that has executed something since the last one."""
+        """Occasionally sample an engine that has executed something since its last sample."""
         known = self._executed.get(core.me, -1)
         if core.executed <= known or self._looking.random() >= SAMPLED:
             return
@@ -296,15 +292,15 @@ class SimulatedCluster(World):
             self.samples.append(sample(core.me, core.executed, engine, arcs, self.workload))
 
     def arcs_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
-        """Give the arcs that a storage process's engine was told to hold."""
+        """Return the key ranges that a storage process's engine is configured to hold."""
         return self.assembly.config.owned_arcs(process)
 
     # Faults.
 
     def inject(self, fault: Fault) -> None:
-        """Let a fault happen, if it may.
+        """Inject a fault, unless the cluster could not survive it.
 
-        A majority of the routers, one of the supers and a replica of each range survive.
+        A majority of the routers, a majority of the supervisors and a replica of each range survive.
         """
         rng = random.Random(fault.choice)
         match fault.kind:
@@ -341,7 +337,7 @@ class SimulatedCluster(World):
                 self._isolate(rng, fault)
 
     def _isolate(self, rng: random.Random, fault: Fault) -> None:
-        """Cut off the leader, a storage process and a client, long enough for both to be replaced."""
+        """Cut off the leader, a storage process and a client, long enough for the first two to be replaced."""
         leader = self.leader()
         storages = [p for p in self.alive("storage") if self.is_expendable(p)]
         if leader is None or not self.may_lose_router(leader) or not storages or not self.alive("client"):
@@ -363,10 +359,10 @@ class SimulatedCluster(World):
         self.later(fault.length_s, write_again)
 
     def _forsake(self, pairs: Pairs, fault: Fault) -> None:
-        """Let the second of each pair notice at once that it has lost the first, which notices nothing.
+        """Make each connection half-open: its second process notices the loss at once, its first does not.
 
-        It may then be replaced within milliseconds, or a few refusals, while it
-        still holds the last answers of the others.
+        The isolated process can then be replaced within milliseconds, while it still relies on the last
+        replies of the others.
         """
         ends = [self.network.half_open(near, far, both=False) for near, far in sorted(pairs)]
         if any(ends):
@@ -376,17 +372,17 @@ class SimulatedCluster(World):
                 self.later(fault.length_s, end)
 
     def may_lose_router(self, router: ProcessId) -> bool:
-        """Whether a majority of the routers would be left."""
+        """Return whether a majority of the routers would remain."""
         left = [other for other in self.alive("router") if other != router]
         return 2 * len(left) > self.spec.routers
 
     def may_lose_super(self, process: ProcessId) -> bool:
-        """Whether a majority of the supers would be left, to vote out whoever fails, the lost one too."""
+        """Return whether a majority of the supervisors would remain, as needed to declare failures."""
         left = [other for other in self.alive("super") if other != process]
         return 2 * len(left) > self.spec.supers
 
     def is_expendable(self, process: ProcessId) -> bool:
-        """Whether every range keeps a live owner, also counting those that may yet be suspected."""
+        """Return whether its ranges keep another live replica that is not at risk of being declared failed."""
         suspects = {process, *self.suspected(), *self._accused(), *self._out_of_reach()}
         able = {other for other in self.alive("storage") if other not in suspects}
         return all(
@@ -396,11 +392,11 @@ class SimulatedCluster(World):
         )
 
     def rings(self) -> tuple[Ring, ...]:
-        """Give the ring that is, and those that it may become by what is under way."""
+        """Return the current ring and those that pending changes lead to."""
         return (self.first_config.ring,)
 
     def _accused(self) -> set[ProcessId]:
-        """Give whomever a super has ever voted for failed: the vote may be on its way for long."""
+        """Return every process that a supervisor has ever accused, since a vote can be delayed for long."""
         votes = (
             decode_message(submitted.batch.message(index).payload)
             for submitted in self.trace.submitted
@@ -410,14 +406,14 @@ class SimulatedCluster(World):
         return {vote.accused for vote in votes if isinstance(vote, Suspect)}
 
     def _out_of_reach(self) -> set[ProcessId]:
-        """Give whomever a super may be about to accuse: what is paused, and what is cut off from one."""
+        """Return the processes that may be accused soon: paused, or partitioned from a supervisor."""
         with_supers = [pair for pair in self.network.faults.cut if "super" in (pair[0].role, pair[1].role)]
         cut = {process for pair in with_supers for process in pair}
         return cut | {process for process, node in self.nodes.items() if node.is_paused}
 
     @property
     def is_at_rest(self) -> bool:
-        """Whether nobody who lives waits for anything."""
+        """Whether no live client has an operation in flight."""
         return all(
             not script.core.n_in_flight and not script.core.multicast.n_unstable
             for process, script in self.clients.items()
@@ -425,7 +421,7 @@ class SimulatedCluster(World):
         )
 
     def storages(self) -> dict[ProcessId, Storage]:
-        """Give the cores of the live storage processes."""
+        """Return the cores of the live storage processes."""
         return {
             process: node.core
             for process, node in self.nodes.items()
@@ -434,8 +430,8 @@ class SimulatedCluster(World):
 
 
 def draw_spec(rng: random.Random) -> ClusterSpec:
-    """Draw a spec: few processes, and limits that are often met."""
-    # Small cycles leave reads behind, which others overtake.
+    """Draw a spec with few processes, often with limits small enough to be reached."""
+    # Small cycles postpone reads, which other operations then overtake.
     cycle_operations = random.Random(rng.getstate()[1][0]).choice((2, 5, 1 << 14))
     storages = rng.randint(2, 5)
     return ClusterSpec(

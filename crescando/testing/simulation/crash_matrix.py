@@ -1,9 +1,7 @@
-"""A crash at each named step of each transformation, of each process that has a part in it.
+"""Crash each kind of participant at each step of each kind of ring change.
 
-Rules of the file: a round is a whole cluster with one transformation, in which
-one process crashes as soon as the transformation is seen to reach a step
-(`stages`). Writes and reads go on; one client does nothing but read, so that it
-can be told for how long any range could not be read.
+A round simulates a cluster under load, begins a ring change, and crashes one process as soon as the change
+reaches a given step (see `stages`). One client only reads, to measure how long any row is unavailable.
 """
 
 from __future__ import annotations
@@ -42,7 +40,7 @@ from crescando.testing.simulation.stages import STEPS
 SUSPICION_S = 1.0
 
 OUTAGE_MAX_S = SUSPICION_S + 1.0
-"""For how long reads of a range that has a live owner may fail."""
+"""The maximum time for which a range with a live replica may be unreadable."""
 
 SPEC = ClusterSpec(
     routers=3,
@@ -55,10 +53,10 @@ SPEC = ClusterSpec(
 )
 
 LOADED_S = 1.0
-"""When the table has its rows, and the transformation is begun."""
+"""The time at which the table is filled and the first change begins."""
 
 SPAN_S = 8.0
-"""How long there is load, and an attempt every now and then until the crash."""
+"""The duration of the load. Until the crash, a change is attempted every second."""
 
 LEVELS: tuple[Isolation, ...] = ("sequential", "snapshot", "basic")
 
@@ -70,19 +68,16 @@ TASK_ROUNDS = 4
 
 @dataclass(frozen=True, slots=True)
 class Round:
-    """What came of one round.
+    """The result of one round.
 
     Attributes
     ----------
-    number : int
-    aim : Aim
-    struck : bool
+    crashed : bool
         Whether the step was reached and the victim crashed.
-    fate : str
-        What became of the transformations: ``ended`` or ``dropped``, one word each.
+    outcome : str
+        How many ring changes ended and how many were dropped.
     outage_s : float
-        The longest time for which some row could not be read.
-    violations : list of str
+        The longest time for which a row could not be read.
     """
 
     number: int
@@ -94,7 +89,7 @@ class Round:
 
 
 def aims(n: int) -> list[Aim]:
-    """Give what to aim at in so many rounds: every step of every transformation before any again."""
+    """Return the crash points of `n` rounds, covering every change and step before repeating any."""
     pairs = [(kind, step) for step in STEPS for kind in TRANSFORMATIONS]
     found = []
     for number in range(n):
@@ -105,7 +100,7 @@ def aims(n: int) -> list[Aim]:
 
 
 def run_round(number: int, aim: Aim, *, engine: Callable[[], Engine]) -> Round:
-    """Run one round."""
+    """Run one round, with `number` as its seed."""
     world = ElasticCluster(number, engine=engine, spec=SPEC, n_standbys=2)
     rng = random.Random(f"{number}/matrix")
     for name in ("c1", "c2"):
@@ -145,7 +140,7 @@ def _fill(world: ElasticCluster) -> None:
 
 
 def _press(world: ElasticCluster) -> None:
-    """Let there be a write in every cycle until the crash, so that there is something to catch up with."""
+    """Write continuously until the crash, so that a receiver has writes to catch up with."""
     writer = next(iter(world.clients.values()))
     if world.time.now_s() < SPAN_S and (world.aims or world.time.now_s() < LOADED_S):
         world.ask(writer, world.workload._where("add_by_group", (1, 1)))
@@ -153,7 +148,7 @@ def _press(world: ElasticCluster) -> None:
 
 
 def _attempt(world: ElasticCluster, aim: Aim, rng: random.Random) -> None:
-    """Begin the transformation, unless the crash has come or one is under way."""
+    """Begin the ring change, unless the crash has happened or a change is in progress."""
     config = world.newest()
     if aim in world.aims and not config.changes:
         transformation = draw_transformation(rng, config, aim.kind)
@@ -165,7 +160,7 @@ def _attempt(world: ElasticCluster, aim: Aim, rng: random.Random) -> None:
 def _probe(
     world: ElasticCluster, prober: ClientScript, probes: dict[int, tuple[int, float]], rng: random.Random
 ) -> None:
-    """Read one row, at one level or another."""
+    """Read a random row at a random isolation level."""
     key = rng.randrange(KEYS)
     token = world.ask(prober, world.workload._where("read_by_key", (key,)), rng.choice(LEVELS))
     probes[token] = key, world.time.now_s()
@@ -174,7 +169,7 @@ def _probe(
 def longest_outage_s(
     world: ElasticCluster, prober: ClientScript, probes: dict[int, tuple[int, float]]
 ) -> float:
-    """Give for how long some row could not be read: from when somebody asked to when it was told."""
+    """Return the longest time from a probe until it, or a later probe of the same row, succeeded."""
     told: dict[int, list[tuple[float, float]]] = defaultdict(list)
     for token, (key, asked_s) in probes.items():
         if isinstance(world.outcomes.get((prober.core.me, token)), ReadOutcome):
@@ -182,7 +177,7 @@ def longest_outage_s(
     longest_s = 0.0
     for key, asked_s in probes.values():
         answers_s = [told_s for since_s, told_s in told[key] if since_s >= asked_s]
-        # Those at the very end are followed by none that could stand in for them.
+        # Ignore failures at the very end, which have no later probe.
         if answers_s or asked_s < SPAN_S - OUTAGE_MAX_S:
             longest_s = max(longest_s, min(answers_s, default=float("inf")) - asked_s)
     return longest_s
@@ -190,30 +185,25 @@ def longest_outage_s(
 
 @dataclass(slots=True)
 class Matrix:
-    """What many rounds add up to.
-
-    Attributes
-    ----------
-    rounds : list of Round
-    """
+    """The results of many rounds."""
 
     rounds: list[Round] = field(default_factory=list)
 
     @property
     def failing(self) -> list[Round]:
-        """Those with a violation."""
+        """The rounds with a violation."""
         return [each for each in self.rounds if each.violations]
 
     @property
     def bare(self) -> list[str]:
-        """Steps of transformations at which nobody crashed: there is no telling what would have happened."""
+        """The combinations of change and step at which no process crashed."""
         struck = {(each.aim.kind, each.aim.step) for each in self.rounds if each.struck}
         return [
             f"{kind} at {step}" for kind in TRANSFORMATIONS for step in STEPS if (kind, step) not in struck
         ]
 
     def table(self) -> str:
-        """Give crashes by transformation, step and victim, and what went wrong."""
+        """Format the crashes by change, step and victim, followed by the violations."""
         struck = Counter((r.aim.kind, r.aim.step, r.aim.victim) for r in self.rounds if r.struck)
         lines = [f"{'transformation':14} {'step':12} " + " ".join(f"{victim:>9}" for victim in VICTIMS)]
         for kind in TRANSFORMATIONS:
@@ -231,14 +221,14 @@ class Matrix:
 
 
 def run_rounds(numbered: Sequence[tuple[int, Aim]], engine: Callable[[], Engine]) -> list[Round]:
-    """Run some rounds, one after the other."""
+    """Run rounds sequentially in this process."""
     return [run_round(number, aim, engine=engine) for number, aim in numbered]
 
 
 def soak_matrix(
     n: int, *, engine: Callable[[], Engine], workers: int = 2, progress: TextIO | None = None
 ) -> Matrix:
-    """Run rounds in worker processes, telling on standard error how far it is."""
+    """Run rounds in worker processes, reporting progress on standard error."""
     progress = progress or sys.stderr
     matrix, begun_s = Matrix(), time.monotonic()
     numbered = list(enumerate(aims(n)))

@@ -1,13 +1,11 @@
-"""A simulated cluster whose keyspace changes all the time: standbys, administrators, aimed faults.
+"""Simulate a cluster whose ring changes continually, under load and faults.
 
-Rules of the file: it is `SimulatedCluster` and nothing beside it. An
-administrator is any client; it plans by what some process knows, which may be
-old, and submits. Faults that aim at a change find their victim when they take
-effect. No fault takes the last owner of a range, of the ring that is or of one
-that the changes under way lead to, nor the majority of the supers: these begin
-changes too, so that an administrator may be the only one there is.
+This extends `SimulatedCluster` with standbys, ring changes and faults that target those changes. Any client
+can act as administrator, and may plan from an outdated Config. A targeted fault chooses its victim when it
+takes effect.
 
-One seed of a cluster that grows, shrinks and heals: run under faults, healed, judged.
+No fault removes the last replica of a range, in the current ring or in one that a pending change leads to, or
+the majority of the supervisors.
 """
 
 from __future__ import annotations
@@ -65,24 +63,25 @@ from crescando.types import KeyRange, MessageKind, ProcessId
 TRANSFORMATIONS = ("expand", "contract", "replace", "rebalance")
 
 VICTIMS = ("sender", "receiver", "bystander", "leader", "super", "admin")
-"""Parts that a process may have in a change: it sends or receives, owns a range and does neither,
-leads the routers, is the super that acts, or is the client or super that submitted it."""
+"""The roles in a ring change. A ``bystander`` is a ring member that neither sends nor receives, ``super``
+the acting supervisor, and ``admin`` the client or supervisor that submitted the change.
+"""
 
 AIMED = ("crash_party", "pause_party", "part_parties", "drop_change", "crash_at_step", "another_standby")
-"""Kinds of fault beside `KINDS` of which a cluster that changes can suffer."""
+"""The kinds of fault that concern ring changes, in addition to `KINDS`."""
 
 ELASTIC_KINDS = (*KINDS, *AIMED)
 
 QUEUED_MAX = 4
-"""No more transformations are begun while so many are under way."""
+"""No change is begun while this many are pending."""
 
 RING_MAX_SIZE = 7
-"""Rings of this size grow no more."""
+"""A ring of this size is not expanded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Aim:
-    """Crash someone as soon as a change reaches a step.
+    """A crash that is triggered when a ring change reaches a step.
 
     Attributes
     ----------
@@ -91,7 +90,7 @@ class Aim:
     victim : str
         One of `VICTIMS`.
     kind : str
-        What the change must be, one of `TRANSFORMATIONS`; empty for any.
+        One of `TRANSFORMATIONS`, or empty for any change.
     """
 
     step: str
@@ -102,18 +101,8 @@ class Aim:
 class ElasticCluster(SimulatedCluster):
     """A cluster that grows, shrinks and heals under load and faults.
 
-    Parameters
-    ----------
-    seed, engine, factories, spec, codec
-        See `SimulatedCluster`; `spec.storages` counts the first ring.
-    n_standbys : int, optional
-        Storage processes that stand by from the beginning; drawn by default.
-
-    Attributes
-    ----------
-    aims : list of Aim
-        What is still to happen.
-    stages : Stages
+    `spec.storages` is the size of the initial ring. `n_standbys`, drawn by default, is the number of initial
+    standbys. `crash_points` holds the crashes that have not been triggered yet.
     """
 
     def __init__(
@@ -144,14 +133,14 @@ class ElasticCluster(SimulatedCluster):
             self.start_standby()
 
     def start_standby(self) -> ProcessId:
-        """Start a storage process that joins, under a name that nobody had."""
+        """Start a standby storage process under a new name."""
         number = 1 + sum(process.role == "storage" for process in self.nodes)
         me = ProcessId("storage", f"s{number}", 1)
         self.start(me)
         return me
 
     def make_engine(self, me: ProcessId) -> Engine:
-        # What it does not watch it passes on.
+        # The wrapper forwards the methods that it does not observe.
         return cast("Engine", WatchedEngine(super().make_engine(me), me, self.stages))
 
     def arcs_of(self, process: ProcessId) -> tuple[KeyRange, ...]:
@@ -163,7 +152,7 @@ class ElasticCluster(SimulatedCluster):
         self.stages.after_turn(core)
 
     def after_stop(self, node: Node) -> None:
-        # Whoever was voted out comes back as somebody new, sooner or later.
+        # Replace an expelled process with a new standby after a while.
         if isinstance(node.core, Storage) and node.stopped.startswith("expelled"):
             self.later(self._administration.uniform(0.1, 3.0), self._replenish)
 
@@ -171,10 +160,10 @@ class ElasticCluster(SimulatedCluster):
         self.count("replenished")
         self.start_standby()
 
-    # What is known.
+    # Inspection.
 
     def newest(self) -> Rubberband:
-        """Give the configuration of the live router that has learned most."""
+        """Return the Config of the live router that has learned the most."""
         routers = [self.nodes[router].core for router in self.alive("router")]
         known = [router for router in routers if isinstance(router, Router)]
         if not known:
@@ -185,7 +174,7 @@ class ElasticCluster(SimulatedCluster):
         return config
 
     def wounds(self, config: Rubberband) -> frozenset[ProcessId]:
-        """Give the failed processes on the ring that the supers could have healed."""
+        """Return the failed ring members, or nothing if the supervisors have no means of repair."""
         healing = self.spec.healing.action
         supers = config.supers.intersection(self.alive("super"))
         standbys = config.storages.intersection(self.alive("storage")).difference(config.ring.processes)
@@ -209,7 +198,7 @@ class ElasticCluster(SimulatedCluster):
     # Administration.
 
     def administer(self) -> None:
-        """Let some client begin a transformation that it finds possible, or several in a row."""
+        """Make a random client submit up to three random ring changes."""
         rng = self._administration
         admins = [client for client in self.alive("client") if not self.clients[client].only_reads]
         if not admins:
@@ -226,12 +215,9 @@ class ElasticCluster(SimulatedCluster):
     def begin(
         self, admin: ClientScript, config: Rubberband, transformation: Transformation
     ) -> Rubberband | None:
-        """Let a client plan a transformation by a configuration, and submit it.
+        """Make a client plan a ring change against `config` and submit it.
 
-        Returns
-        -------
-        Rubberband or None
-            What the client expects the configuration to be then; None if nothing was submitted.
+        Returns the Config that the client expects afterwards, or None if nothing was submitted.
         """
         target = config.target
         out = frozenset(target.processes) - config.storages | config.pending
@@ -249,7 +235,7 @@ class ElasticCluster(SimulatedCluster):
         return config.apply(Message(me, number, MessageKind.CONFIG, -1, (), 0, payload))
 
     def _known_to_somebody(self, rng: random.Random) -> Rubberband:
-        """Give the newest configuration, or now and then what some storage process has delivered."""
+        """Return the newest Config, or occasionally a storage process's, which may be outdated."""
         storages = {me: core for me, core in self.storages().items() if core.following.is_joined}
         if rng.random() < 0.8 or not storages:
             return self.newest()
@@ -259,7 +245,7 @@ class ElasticCluster(SimulatedCluster):
     # Faults.
 
     def inject(self, fault: Fault) -> None:
-        """Let a fault happen, if it may; one that aims at a change needs one that is under way."""
+        """Inject a fault. One that targets a participant is skipped if no change is in progress."""
         rng = random.Random(fault.choice)
         if fault.kind not in AIMED:
             super().inject(fault)
@@ -301,7 +287,7 @@ class ElasticCluster(SimulatedCluster):
         for aim in self.aims:
             if aim.step == step and aim.kind in ("", kind):
                 self.aims.remove(aim)
-                # Not within somebody's turn, but before anything that takes time.
+                # Crash after the current turn, but before virtual time advances.
                 self.time.call_soon(lambda aim=aim: self._strike(aim, change, process))  # type: ignore[misc]
                 return
 
@@ -311,7 +297,7 @@ class ElasticCluster(SimulatedCluster):
             self.crash(victim, f"crash_{aim.victim}_at_{aim.step}")
 
     def _victim(self, part: str, change: Change, seen_at: ProcessId) -> ProcessId | None:
-        """Give a live process that has a part in a change, and that the cluster can do without."""
+        """Return a live, expendable process with the given role in a change, preferring `seen_at`."""
         senders = {copy.sender for copy in change.copies}
         receivers = {copy.receiver for copy in change.copies}
         match part:
@@ -336,7 +322,7 @@ class ElasticCluster(SimulatedCluster):
         return able[0] if able else None
 
     def _may_lose(self, process: ProcessId) -> bool:
-        """Whether enough of its role would be left."""
+        """Return whether enough processes of its role would remain."""
         match process.role:
             case "storage":
                 return self.is_expendable(process)
@@ -347,7 +333,7 @@ class ElasticCluster(SimulatedCluster):
 
 
 def draw_transformation(rng: random.Random, config: Rubberband, kind: str = "") -> Transformation | None:
-    """Draw a transformation that a configuration may allow, of one kind or any; None if there is none."""
+    """Draw a plausible ring change, of the given kind if any; None if there is none."""
     target = config.target
     standbys = sorted(config.storages - {*target.processes, *config.ring.processes} - config.pending)
     placed = sorted(target.processes)
@@ -370,7 +356,7 @@ def _kind_of(transformation: Transformation) -> str:
 
 
 def _free_position(rng: random.Random, ring: Ring) -> int:
-    """Give a position that nobody has: anywhere, or in the middle of an arc."""
+    """Draw an unused ring position: the middle of a key range, or anywhere."""
     if rng.random() < 0.5:
         low, high = rng.choice(ring.arcs)
         at = (low + high) // 2
@@ -380,9 +366,9 @@ def _free_position(rng: random.Random, ring: Ring) -> int:
 
 
 def draw_elastic_spec(rng: random.Random) -> ClusterSpec:
-    """Draw a spec whose supers lose patience soon, so that there is time to heal."""
+    """Draw a spec with short suspicion timeouts, so that repairs happen within a run."""
     spec = draw_spec(rng)
-    # Small windows make a copy last, so that faults meet it; small budgets make it end.
+    # Small windows prolong transfers, so that faults hit them; small budgets abort them.
     copies = replace(
         spec.storage,
         copy_window_bytes=rng.choice((1, 1, 200, 8 << 20)),
@@ -405,17 +391,17 @@ def draw_elastic_spec(rng: random.Random) -> ClusterSpec:
 
 
 def draw_elastic_faults(rng: random.Random, *, span_s: float, kinds: tuple[str, ...]) -> list[Fault]:
-    """Draw a schedule in which faults that aim at changes are as many as others."""
+    """Draw a schedule with about as many faults that concern ring changes as others."""
     parts = [tuple(kind for kind in kinds if (kind in AIMED) == is_aimed) for is_aimed in (False, True)]
     drawn = [draw_faults(rng, span_s=span_s, kinds=part, n_max=6) for part in parts if part]
     return sorted((fault for some in drawn for fault in some), key=lambda fault: fault.when_s)
 
 
 CHANGES_MIN = 3
-"""Transformations that begin while there are load and faults."""
+"""A run is extended until this many changes have begun under load."""
 
 LONGER_S = 6.0
-"""Further time that a run may take for it."""
+"""The maximum length of such an extension."""
 
 
 def run_elastic_seed(
@@ -430,14 +416,9 @@ def run_elastic_seed(
     cluster: Callable[..., ElasticCluster] = ElasticCluster,
     further: Sequence[Check] = (),
 ) -> Verdict:
-    """Run one seed; see `simulation.run_seed` for the parameters.
+    """Run one seed; see `simulation.run_seed` for the other parameters.
 
-    Parameters
-    ----------
-    cluster : callable
-        Makes the world.
-    further : sequence of Check
-        What is checked beside.
+    `cluster` creates the world, and `further` lists additional checkers.
     """
     world = cluster(seed, engine=engine, factories=factories)
     drawn = draw_elastic_faults(world.rng, span_s=SPAN_S, kinds=kinds)
@@ -453,17 +434,17 @@ def run_elastic_seed(
     world.counted["under_faults"] = len(world.stages.known)
     world.aims.clear()
     world.heal()
-    # Faults may leave nobody who could have begun enough.
+    # The faults may have prevented enough changes from beginning.
     _run_longer(world, world.time.now_s() + LONGER_S)
     world.counted["begun_under_load"] = len(world.stages.known)
-    # One more in peace: it must end.
+    # One last change without faults, which must complete.
     world.later(2.0, world.administer)
     run_to_rest(world)
     return judge_elastic(world, drawn, judge or ConfigJudge(), view, further)
 
 
 def _administer(world: ElasticCluster, until_s: float) -> None:
-    """Schedule transformations."""
+    """Schedule ring changes at random times."""
     rng = random.Random(f"{world.seed}/begins")
     when_s = rng.uniform(0.2, 1.0)
     while when_s < until_s:
@@ -472,11 +453,11 @@ def _administer(world: ElasticCluster, until_s: float) -> None:
 
 
 def _run_longer(world: ElasticCluster, end_s: float) -> None:
-    """Go on, under load and the faults there are, until enough has begun."""
+    """Continue the load until `CHANGES_MIN` changes have begun, or until `end_s`."""
     while len(world.stages.known) < CHANGES_MIN and world.time.now_s() < end_s:
         now_s = world.time.now_s()
         if not any(map(world.newest().is_member, world.alive("client"))):
-            # All were cut off for so long that they were voted out.
+            # All clients were partitioned for so long that they were expelled.
             world.add_client(f"c{len(world.clients) + 1}")
         load(world, now_s, now_s + 0.5)
         world.administer()
@@ -490,14 +471,14 @@ def judge_elastic(
     view: Callable[[Any], Any],
     further: Sequence[Check] = (),
 ) -> Verdict:
-    """Judge a run that is over."""
+    """Run the cluster checkers and those for ring changes on a finished world."""
     verdict = judge_cluster(world, faults, judge, view, further=(check_changes, check_rest, *further))
     verdict.counted.update({f"step_{step}": n for step, n in world.stages.counted.items()})
     return verdict
 
 
 def check_changes(world: ElasticCluster, facts: Facts) -> Violations:
-    """Every change has ended, or was dropped, once the cluster is healed; counts what became of them."""
+    """Check that every change has ended or was dropped after healing, and count the outcomes."""
     found: Violations = []
     for fate in facts.layouts.fates:
         world.count("changes")
@@ -514,7 +495,7 @@ def check_changes(world: ElasticCluster, facts: Facts) -> Violations:
 
 
 def check_rest(world: ElasticCluster, facts: Facts) -> Violations:
-    """Rows and memory are what the last ring asks for, and nothing is left of any change."""
+    """Check that engines hold exactly their final ranges, and that no change leaked a resource."""
     config = facts.layouts.last
     found = [f"healing: {process} is still on the ring" for process in sorted(world.wounds(config))]
     gc.collect()

@@ -47,7 +47,7 @@ _KINDS = (
     "reset",
 )
 _PROBES = range(KEYS, KEYS + 32)
-"""Keys that the workload updates but never deletes, so that a missing copy is always a finding."""
+"""Keys that the workload updates but never deletes, so that a missing replica is always a violation."""
 
 _SPARES = 30
 """Nodes with labels beyond the initial ones; expelled processes return under new names."""

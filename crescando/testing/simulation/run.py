@@ -1,4 +1,4 @@
-"""One seed from beginning to verdict: run a cluster under faults, heal it, judge it."""
+"""Run one seed of the cluster simulation: inject faults, recover, and check the invariants."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ from crescando.testing.simulation.cluster import SimulatedCluster
 from crescando.types import ProcessId
 
 SPAN_S = 6.0
-"""Virtual time of load and faults."""
+"""The virtual duration of load and faults."""
 
 LIVENESS_S = 60.0
-"""Virtual time after healing within which everything must have come to an end."""
+"""The virtual time after healing within which every operation must reach an outcome."""
 
 
 EVENTS_MAX = 200_000
-"""More events than this mean that something goes round in circles; ten times what a busy run has."""
+"""A run that reaches this number of events, ten times that of a busy run, is considered livelocked."""
 
 
 def run_seed(
@@ -73,7 +73,7 @@ def run_seed(
         The kinds of fault to draw from.
     """
     world = SimulatedCluster(seed, engine=engine, factories=factories)
-    # Drawn in any case, so that another schedule changes nothing else of the run.
+    # Always drawn, so that a replacement schedule leaves the later random choices unchanged.
     drawn = draw_faults(world.rng, span_s=SPAN_S, kinds=kinds)
     drawn = drawn if faults is None else faults
     for number in range(1, world.rng.randint(3, 4)):
@@ -88,7 +88,7 @@ def run_seed(
 
 
 def load(world: SimulatedCluster, from_s: float, until_s: float) -> None:
-    """Schedule each client's bursts."""
+    """Schedule random bursts of operations for each client."""
     for script in world.clients.values():
         when_s = from_s
         while when_s < until_s:
@@ -98,7 +98,7 @@ def load(world: SimulatedCluster, from_s: float, until_s: float) -> None:
 
 
 def run_to_rest(world: SimulatedCluster) -> None:
-    """Let the healed cluster finish, and a little more."""
+    """Run a healed cluster until it is quiescent, and two seconds longer."""
     begin_s = now_s = world.time.now_s()
     while now_s < begin_s + LIVENESS_S:
         now_s += 1.0
@@ -110,16 +110,14 @@ def run_to_rest(world: SimulatedCluster) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Facts:
-    """What the checkers of a whole cluster work on.
+    """The reference results that checkers compare a cluster with.
 
     Attributes
     ----------
-    q : Judgement
-    layouts : Layouts
-    model : Model
-        After everything in `q`.
+    model : TableModel
+        The table after the whole log.
     correct : set of ProcessId
-        Who lives and was never declared failed.
+        The processes that are alive and were never declared failed.
     """
 
     q: Judgement
@@ -129,7 +127,7 @@ class Facts:
 
 
 Check = Callable[[Any, Facts], Violations]
-"""A checker that only some worlds need; given the world, which it knows."""
+"""An additional checker for one kind of world, which it receives as its first argument."""
 
 
 def judge_cluster(
@@ -139,9 +137,9 @@ def judge_cluster(
     view: Callable[[Any], Any],
     further: Sequence[Check] = (),
 ) -> Verdict:
-    """Judge a run that is over, by every checker there is for a cluster, and further ones."""
+    """Run all cluster checkers, and those in `further`, on a finished world."""
     trace = world.trace
-    # Routers that took a snapshot over did not learn what it skipped; agreement is checked apart.
+    # Merge all routers' decisions, since snapshots skip instances. Agreement is checked separately.
     learned = sorted(
         {instance: batch for known in trace.learned.values() for instance, batch in known}.items()
     )
@@ -159,7 +157,7 @@ def judge_cluster(
         *check_verdicts(trace, q),
     ]
     if world.time.n_events >= EVENTS_MAX:
-        # Nothing can be told of the end of a run that was broken off.
+        # The remaining checks do not apply to a truncated run.
         circles = (
             f"rest: the simulation did not finish within {EVENTS_MAX} events ({world.time.now_s():.1f} s)"
         )
@@ -230,7 +228,7 @@ def judge_cluster(
 
 
 def _n_answered(world: SimulatedCluster, asked: Mapping[Key, Asked], isolation: Isolation) -> int:
-    """Give how many reads of an isolation have an answer."""
+    """Count the successful reads at an isolation level."""
     return sum(
         known.isolation == isolation and isinstance(world.outcomes.get(key), ReadOutcome)
         for key, known in asked.items()
@@ -238,7 +236,7 @@ def _n_answered(world: SimulatedCluster, asked: Mapping[Key, Asked], isolation: 
 
 
 def _check_answers(world: SimulatedCluster, correct: set[ProcessId]) -> Violations:
-    """Every operation of a correct client has an outcome, once the cluster is healed."""
+    """Check that every operation of a correct client has an outcome."""
     found: Violations = []
     for process, script in world.clients.items():
         if process not in correct:
@@ -250,7 +248,7 @@ def _check_answers(world: SimulatedCluster, correct: set[ProcessId]) -> Violatio
 
 
 def _check_replicas(world: SimulatedCluster, model: Model, q: Judgement, config: Rubberband) -> Violations:
-    """Each live owner of each range answers a read of it with what the model holds, and digests are equal."""
+    """Check that the live replicas of each range hold the model's rows and have equal digests."""
     found: Violations = []
     workload = world.workload
     for arc in config.ring.arcs:

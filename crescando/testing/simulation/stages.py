@@ -1,8 +1,7 @@
-"""How far each change of the keyspace is, seen from outside: by routers, engines and deliveries.
+"""Observe the progress of each ring change, so that a crash can be triggered at a given step.
 
-Rules of the file: it only looks. Engines are watched at their own border
-(`engine.base.Engine`), so that a step has happened when it is seen, whatever the
-storage role calls it.
+Steps are detected from the Configs of routers and storage processes and from calls to the `Engine` interface,
+independently of the storage role's own bookkeeping.
 """
 
 from __future__ import annotations
@@ -36,33 +35,36 @@ STEPS = (
     "ended",
     "deleted",
 )
-"""The named steps of a change, each as soon as it is seen anywhere.
+"""The steps of a ring change. Each is reached when it is first seen on any process.
 
-``ordered``: a router has learned it, nobody has delivered it. ``image``: a sender
-has taken an image. ``first_piece``, ``half``: so much of an image was read.
-``taken_in``: a receiver has every piece of a copy. ``catching_up``: it executes
-what came meanwhile. ``caught_up``: its engine has adopted the copy, and nobody
-knows. ``ready``: a router has learned so, nobody has delivered it. ``ended``: a
-storage process has delivered the end. ``deleted``: an owner has given up rows.
+- ``ordered``: a router has learned the change; no process has delivered it.
+- ``image``: a sender has taken its range snapshot.
+- ``first_piece``, ``half``: the first chunk, or half of the snapshot, has been read.
+- ``taken_in``: a receiver has all chunks of a transfer.
+- ``catching_up``: it executes the buffered writes.
+- ``caught_up``: its engine has adopted the rows, but `Ready` is not logged yet.
+- ``ready``: a router has learned a `Ready`; no process has delivered it.
+- ``ended``: a storage process has delivered the switch to the new ring.
+- ``deleted``: a former replica has dropped its rows.
 """
 
 PIECE_ROWS = 2
-"""Rows of one piece, where an engine would send a megabyte."""
+"""The number of rows per chunk; a real engine sends about a megabyte."""
 
 OnStep = Callable[[str, Change, ProcessId], None]
 
 
 class Stages:
-    """What has been seen of every change.
+    """The steps that each ring change has reached.
 
     Attributes
     ----------
     known : dict of MessageId to Change
-        Every change that any router had under way after some turn, as it was first seen.
+        Every change that was pending on any router, as first seen.
     counted : Counter
-        Changes by the step that they were seen to reach.
+        The number of changes that reached each step.
     on_step : callable or None
-        Called with the step, the change and whoever was looked at, once per change and step.
+        Called once per change and step, with the process on which the step was seen.
     """
 
     def __init__(self) -> None:
@@ -75,7 +77,7 @@ class Stages:
         self._n_pieces: dict[tuple[MessageId, int], int] = {}
 
     def note(self, step: str, change: Change | None, process: ProcessId) -> None:
-        """Learn that a change has reached a step."""
+        """Record that a change has reached a step."""
         if change is None or (change.id, step) in self._reached:
             return
         self._reached.add((change.id, step))
@@ -84,9 +86,9 @@ class Stages:
             self.on_step(step, change, process)
 
     def copy_of(self, scope: Sequence[KeyRange], *, at: ProcessId, sends: bool) -> tuple[Change, int] | None:
-        """Find the youngest change with a copy of some ranges that a process sends or receives.
+        """Return the newest change and the index of its transfer that covers `scope` and involves `at`.
 
-        A receiver may hold some of it already.
+        The transfer can be larger than `scope`, because a receiver may already hold part of it.
         """
         for change in reversed(self.known.values()):
             for index, copy in enumerate(change.copies):
@@ -96,7 +98,7 @@ class Stages:
         return None
 
     def after_turn(self, core: ProcessCore) -> None:
-        """Look at a router or a storage process after each of its turns."""
+        """Detect steps from a change in the Config of a router or storage process."""
         if isinstance(core, Router):
             self._follow(core.me, core.mseq.config, self._look_at_order)
         elif isinstance(core, Storage) and core.following.is_joined:
@@ -131,29 +133,29 @@ class Stages:
             self.note("ended", change, storage)
 
     def expect_pieces(self, change: Change, copy: int, n_pieces: int) -> None:
-        """Learn how many pieces a copy has."""
+        """Record a transfer's number of chunks."""
         self._n_pieces[change.id, copy] = n_pieces
 
     def pieces_of(self, change: Change, copy: int) -> int | None:
-        """Give how many pieces a copy has, if its image was taken."""
+        """Return a transfer's number of chunks, or None before its snapshot is taken."""
         return self._n_pieces.get((change.id, copy))
 
     def gave_up(self, storage: ProcessId) -> None:
-        """Learn that an engine holds less than before."""
+        """Record that an engine has dropped ranges."""
         self.note("deleted", self._ended_at.get(storage), storage)
 
 
 class WatchedEngine:
-    """An engine with somebody who looks on; an `Engine`.
+    """An `Engine` wrapper that reports transfer steps and tracks resources for the leak check.
 
     Attributes
     ----------
-    arcs : tuple of KeyRange
-        What it was told to hold, as it was cut.
-    images : dict
-        The open ones; the values mean nothing.
-    areas : WeakSet of WatchedEngine
-        Those beside it that somebody still knows.
+    ranges : tuple of KeyRange
+        The key ranges that it is configured to hold, unmerged.
+    snapshots : dict
+        Its open range snapshots, by ``id()``.
+    shadows : WeakSet of WatchedEngine
+        Its shadow engines that are still referenced.
     """
 
     def __init__(
@@ -229,7 +231,7 @@ class WatchedEngine:
 
 
 class WatchedImage:
-    """An image with somebody who looks on; an `Image`. Its pieces are small, so that a copy has many."""
+    """A range snapshot wrapper that reports steps and splits chunks, so that a transfer has many."""
 
     def __init__(
         self, inner: Image, engine: WatchedEngine, copy: tuple[Change, int] | None, stages: Stages

@@ -34,7 +34,7 @@ TRANSACTION_SITUATIONS = ("commits", "aborts", "batches", "resyncs", "moves")
 
 
 def is_disjoint(seed: int) -> bool:
-    """Whether a seed has no faults and gives each writer its own rows, so that nothing may abort."""
+    """Return whether a seed has no faults and gives each writer its own rows, so that nothing may abort."""
     return seed % 20 == 19
 
 

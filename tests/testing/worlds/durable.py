@@ -42,7 +42,7 @@ OUTAGES = 4
 
 @dataclass(frozen=True, slots=True)
 class Outage:
-    """What a power failure left, and what had been promised by then."""
+    """The files left by a power failure, and the writes that had to be durable by then."""
 
     time_s: float
     files: dict[str, bytes]
@@ -52,7 +52,7 @@ class Outage:
 
 
 class _Observed:
-    """A journal that notes the positions it is given, and when their commit returns."""
+    """A journal that records the positions written to it, and when their commit returns."""
 
     def __init__(self, inner: Journal, world: DurableCluster) -> None:
         self.pending: list[int] = []
@@ -197,7 +197,7 @@ def _allowed(world: DurableCluster, outage: Outage, q: Judgement) -> list[set[Ro
 
 
 def _recovered(world: DurableCluster, outage: Outage, engine: Callable[[], Engine]) -> set[Row] | None:
-    """Return the recovered rows; None if some row does not have exactly one copy per replica."""
+    """Return the recovered rows, or None if a row is not stored exactly once per replica."""
     rng = world.disk_rng
     files: dict[str, bytes] | None = outage.files
     for may_fail in (rng.random() < 0.3, False):

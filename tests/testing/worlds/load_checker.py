@@ -1,8 +1,7 @@
-"""What atomic loads ought to do, computed from the order alone, with none of their code.
+"""A reference implementation of bulk loads, computed from the log without the production logic.
 
-Rules of the file: the messages of loads are read one after the other with the rules in their plainest
-form. What comes out are steps of the workload's model: each load's end shows all rows of its winners at one
-place, or nothing ever does; so every checker that compares answers with the model judges loads too.
+It translates each load's commit into one step of the workload's model, which publishes all rows of the
+winning attempts at one position. Every checker that uses the model therefore covers loads too.
 """
 
 from __future__ import annotations
@@ -36,19 +35,19 @@ from crescando.types import LoadId, MessageKind, ProcessId
 Key = tuple[ProcessId, int]
 
 Told = tuple[Key, str]
-"""A client's token, and what it was for."""
+"""A client and token, and the kind of load message that it was used for."""
 
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """What clients have made and been told.
+    """What the clients staged and received.
 
     Attributes
     ----------
-    rows : mapping of bytes to rows
-        What chunks mean, by their digest.
-    told : mapping
-        Outcomes that are not None.
+    rows : mapping
+        The rows of each chunk, by digest.
+    outcomes : mapping
+        The outcomes that are not None.
     """
 
     rows: Mapping[bytes, tuple[Row, ...]]
@@ -67,7 +66,7 @@ class _Open:
     sealed: tuple[Row, ...] | None = None
 
     def rows(self, winners: Any) -> tuple[Row, ...]:
-        """Give the rows of the winners, in the order of partitions and chunks."""
+        """Return the rows of the winning attempts, ordered by partition and chunk."""
         wins = {(winner.partition, winner.attempt) for winner in winners}
         return tuple(row for place in sorted(self.chunks) if place[:2] in wins for row in self.chunks[place])
 
@@ -84,7 +83,7 @@ class _Reader:
         self.n_begun = 0
 
     def take(self, appended: Appended) -> None:
-        """Take the next message."""
+        """Process the next log entry."""
         message = appended.message
         if appended.destinations is None:
             return
@@ -172,8 +171,8 @@ class _Reader:
         self.committed[load.job] = load.epoch
         for other, known in list(self.open.items()):
             if known.job == load.job and known.epoch <= load.epoch:
-                # One message, one step: such a load is not sealed in any run, since its
-                # successor's beginning ended it.
+                # A message has only one step, hence the dummy key. Such a load is never sealed here, because
+                # its successor's start already ended it.
                 self._drop(other, LoadId(other.sender, -other.number))
 
 
@@ -183,7 +182,7 @@ def _step(name: str, load: _Open, rows: tuple[Row, ...]) -> Step:
 
 
 def read_loads(q: Judgement, table: int, written: Written) -> tuple[dict[Key, Step], list[str], Counter[str]]:
-    """Give what the ends of loads mean, what is wrong with them, and how many there are."""
+    """Return the model steps of the loads in a log, the violations found, and counters."""
     reader = _Reader(table, written)
     for appended in q.appended:
         reader.take(appended)
@@ -193,7 +192,7 @@ def read_loads(q: Judgement, table: int, written: Written) -> tuple[dict[Key, St
 def check_counts(
     q: Judgement, workload: Workload, told: Mapping[Told, WriteOutcome | Exception]
 ) -> list[str]:
-    """What clients were told of the ends of loads is what the model counts at their positions."""
+    """Check the row counts reported for each load against the model at its position."""
     found, expected, model = [], {}, Model()
     for appended in q.appended:
         step = interpret(workload, appended)
@@ -205,7 +204,7 @@ def check_counts(
         if what != "end" or not isinstance(outcome, WriteOutcome):
             continue
         wanted = expected.get(outcome.position)
-        # What other loads of the job had staged is discarded, and told with it.
+        # The outcome also counts the discarded rows of the job's other loads.
         counted = [count for count in outcome.counts if count.step != LoadCount.DISCARDED]
         counts = sum(each.affected for each in counted), sum(each.rejected for each in counted)
         if wanted is None:

@@ -1,12 +1,9 @@
-"""Atomic loads in a simulated cluster that changes all the time: drivers, workers, attempts that die.
+"""Simulate bulk loads in an `ElasticCluster`, with drivers and workers that fail.
 
-Rules of the file: it is `ElasticCluster` and nothing beside it. A load's rows are drawn once, partition by
-partition; whoever loads them may be any client, any number of times. Attempts at a partition run
-beside one another, stop half-way, or are made again; drivers die, forget, or are replaced by
-another one that begins the same job's epoch anew. What is ordered, and what clients are told, is all
-that the judge looks at (`loading_judge`).
-
-One seed of a cluster into which rows are loaded while it grows, shrinks and heals: run, healed, judged.
+A load's rows are drawn once, by partition. Any client can be its *driver*, which begins and commits it, or a
+*worker*, which stages one attempt at a partition. Attempts run concurrently, stop halfway and are retried. A
+driver may crash or abandon the load, and another then begins the same job and epoch again. `load_checker`
+checks the run from the log and the clients' outcomes alone.
 """
 
 from __future__ import annotations
@@ -46,10 +43,10 @@ from crescando.types import FULL_RING, LoadId, ProcessId
 from tests.testing.worlds.load_checker import Told, Written, check_counts, read_loads
 
 WRITES = ("keep", "keep", "replace", "fail", "fail", "upsert", "update", "delete", "overwrite")
-"""What loads do, the rules of inserts by their own names."""
+"""The write modes of loads. Inserts are named by their conflict rule: ``keep``, ``replace`` or ``fail``."""
 
 ATTEMPTS_MAX = 6
-"""Of one partition, for one driver."""
+"""Per partition and driver."""
 
 DRIVERS_MAX = 4
 
@@ -58,13 +55,13 @@ Key = tuple[ProcessId, int]
 
 @dataclass(slots=True)
 class Attempt:
-    """One worker at one partition."""
+    """One worker's attempt to stage one partition."""
 
     worker: ProcessId
     number: int
     chunks: list[tuple[Row, ...]]
     stops_after: int
-    """With so many chunks ordered it is killed."""
+    """The number of chunks that it submits; fewer than all if it is killed."""
     tokens: list[int] = field(default_factory=list)
     is_dead: bool = False
     position: int = -1
@@ -72,13 +69,7 @@ class Attempt:
 
 @dataclass(slots=True)
 class Plan:
-    """One load as somebody wants it, whoever carries it out.
-
-    Attributes
-    ----------
-    job, epoch, write
-    partitions : list of tuple of Row
-    """
+    """One intended load, and the progress of its current driver."""
 
     job: str
     epoch: int
@@ -100,10 +91,10 @@ class Plan:
 
 
 def _with_little_room(seed: int) -> ClusterSpec:
-    """Draw a spec in which bytes that are not ordered soon are often gone when their order comes."""
+    """Draw a spec whose staging limits often evict a chunk before its log entry is delivered."""
     rng = random.Random(f"{seed}/elastic")
     spec = draw_elastic_spec(rng)
-    # Where there is hardly room, what the dead have left must not take it for long.
+    # A tiny buffer needs a short timeout, or the chunks of dead workers would fill it.
     stage_bytes, stage_s = rng.choice(((400, 0.3), (64 << 20, 0.005), (64 << 20, 60.0)))
     kept_bytes = rng.choice((1, 64 << 20))
     storage = replace(spec.storage, stage_bytes=stage_bytes, stage_s=stage_s, stage_kept_bytes=kept_bytes)
@@ -111,15 +102,14 @@ def _with_little_room(seed: int) -> ClusterSpec:
 
 
 class LoadingCluster(ElasticCluster):
-    """A cluster under load, faults and changes, into which rows are loaded.
+    """An `ElasticCluster` that also runs bulk loads.
 
     Attributes
     ----------
-    plans : list of Plan
     outcomes_of_loads : dict
-        What each client was told, by token.
+        The outcome of each load message, by client and token.
     rows_of_chunks : dict
-        What bytes mean, by their digest.
+        The rows of each chunk, by digest.
     """
 
     def __init__(self, seed: int, **arguments: Any) -> None:
@@ -134,10 +124,10 @@ class LoadingCluster(ElasticCluster):
         spec = arguments.pop("spec", None) or _with_little_room(seed)
         super().__init__(seed, spec=spec, **arguments)
 
-    # What is wanted.
+    # Planning.
 
     def plan(self) -> None:
-        """Let somebody want a load."""
+        """Draw a load and schedule its start."""
         rng = self._loading
         write = rng.choice(WRITES)
         known = [each for each in self.plans if each.job == "job0"]
@@ -146,7 +136,7 @@ class LoadingCluster(ElasticCluster):
         for _ in range(rng.randint(1, 3)):
             keys = [rng.randrange(2 * KEYS) for _ in range(rng.choice((0, 1, 3, 6)))]
             if write == "fail" and rng.random() < 0.6:
-                # Such a load can succeed.
+                # Use new keys, so that the load can succeed.
                 keys = [10_000 + rng.randrange(10_000) for _ in keys]
             partitions.append(tuple((key, rng.randint(1, 1000), rng.randrange(GROUPS)) for key in keys))
         lease_ms = rng.choice((1_500, 6_000, 60_000))
@@ -154,10 +144,10 @@ class LoadingCluster(ElasticCluster):
         self.plans.append(plan)
         self.later(rng.uniform(0.0, 0.3), lambda: self._go_on(plan))
 
-    # Carrying it out.
+    # Execution.
 
     def _go_on(self, plan: Plan) -> None:
-        """Do what can be done next; looks again after a while."""
+        """Take a load's next step, and reschedule until it is over."""
         if plan.is_over:
             return
         if not self._has_driver(plan):
@@ -173,7 +163,7 @@ class LoadingCluster(ElasticCluster):
         elif plan.is_forgotten and plan.n_drivers == 1:
             plan.n_asleep += 1
             if plan.n_asleep > 10:
-                # Nobody looks after it; another one may want the same.
+                # Abandon the load; in half of the cases another driver takes over.
                 plan.driver, plan.is_over = None, self._loading.random() < 0.5
                 self.count("loads_forgotten")
         else:
@@ -188,7 +178,7 @@ class LoadingCluster(ElasticCluster):
         return plan.driver is not None and plan.driver in self._able()
 
     def _take_over(self, plan: Plan) -> None:
-        """Let some client begin the load, anew if somebody did before."""
+        """Choose a new driver, which begins the load again."""
         plan.driver = self._loading.choice(self._able())
         plan.n_drivers += 1
         plan.load, plan.end, plan.attempts = None, None, {}
@@ -221,7 +211,7 @@ class LoadingCluster(ElasticCluster):
             plan.load = load
 
     def _stage(self, plan: Plan) -> None:
-        """Let workers work; commit when each partition has been staged by somebody."""
+        """Start the attempts that are needed; commit or abort once every partition has a complete one."""
         rng = self._loading
         if rng.random() < 0.05:
             assert plan.driver is not None
@@ -256,7 +246,7 @@ class LoadingCluster(ElasticCluster):
                 self._end(plan, "seal" if plan.write == "fail" else "commit")
 
     def _attempt(self, plan: Plan, partition: int) -> None:
-        """Let some worker stage a partition, and all of its chunks at once: these are small."""
+        """Make a random worker submit a partition's chunks, all at once since they are small."""
         rng = self._loading
         rows = plan.partitions[partition]
         chunks = [rows[start : start + 2] for start in range(0, len(rows), 2)]
@@ -342,7 +332,7 @@ class LoadingCluster(ElasticCluster):
                 plan.is_over = True
                 self.count("loads_in_conflict")
             elif self._loading.random() < 0.2:
-                # It dies behind the seal: a super ends the load, or whoever begins the job again.
+                # The driver fails after sealing. A supervisor or the job's next driver ends the load.
                 plan.driver = None
                 self.count("loads_left_sealed")
             else:
@@ -365,14 +355,14 @@ class LoadingCluster(ElasticCluster):
         self.load_tokens[client, script.next_token] = what, body
         self.configure(script, body)
 
-    # What is told, and what it is worth.
+    # Outcomes.
 
     def on_completion(self, key: Key, completion: Completion) -> bool:
         if key not in self.load_tokens:
             return False
         what, _ = self.load_tokens[key]
         if not completion.is_stable or what not in ("chunk", "end"):
-            # Of a configuration message nothing else is told than that it is stable.
+            # A configuration message has no outcome other than becoming stable.
             is_outcome = isinstance(completion.outcome, WriteOutcome)
             self.outcomes_of_loads[key] = completion.outcome if is_outcome else completion.error
         return True
@@ -393,11 +383,11 @@ class LoadingCluster(ElasticCluster):
 
 
 LOADS = 5
-"""Loads that begin while there are load and faults."""
+"""The number of loads that begin during the faults."""
 
 
 SHORT_LEASE_MS = 6_000
-"""Such a lease is over long before a run is."""
+"""A lease up to this length expires long before a run ends."""
 
 
 def run_loading_seed(
@@ -425,14 +415,14 @@ def run_loading_seed(
     world.time.run_until(SPAN_S, events_max=EVENTS_MAX)
     world.aims.clear()
     world.heal()
-    # In peace a load ends well, if anybody is left to load.
+    # One last load without faults.
     world.later(1.0, world.plan)
     run_to_rest(world)
     return judge_elastic(world, drawn, ConfigJudge(), lambda config: config, further=(check_loads,))
 
 
 def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
-    """Every load has ended, what was told of it is true, and nothing that was staged is left behind."""
+    """Check that loads have ended, their reported counts are correct, and no staged rows remain."""
     found = list(world.found_in_loads)
     told = {
         (key, what): outcome
@@ -462,7 +452,7 @@ def check_loads(world: LoadingCluster, facts: Facts) -> Violations:
         digests = {
             world.nodes[process].engine.digest_loads(arc)
             for process, core in world.storages().items()
-            # An owner may lack a chunk of an open load, which then cannot be committed.
+            # A replica may lack a chunk of an open load, which then cannot be committed.
             if process in facts.correct and arc in config.owned_arcs(process) and not core.staging.n_lacking
         }
         if len(digests) > 1:

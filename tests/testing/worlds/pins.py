@@ -1,10 +1,12 @@
-"""A simulated cluster in which tables are pinned, and read later, while ranges move and processes die.
+"""Simulate pins in an `ElasticCluster`, read while ranges move and processes fail.
 
-Rules of the file: it is `ElasticCluster`, in which clients pin its table now and then, for a short
-while, and ask any storage process for any of its ranges at any time. What is answered is
-judged by the order alone: the rows of the model at the place of the pin, whoever gives them and
-whatever happened since; nothing after the lease of whoever gives them is over; and what each process says
-that it owned is what it owned.
+Clients pin the table with short leases, and read any range from any storage process at any time.
+
+Invariants:
+
+- Every process returns the model's rows at the pin's position, regardless of later writes.
+- No process serves a pin after its lease has expired.
+- Each process reports the ranges that it owned at the pin's position.
 """
 
 from __future__ import annotations
@@ -39,25 +41,21 @@ from crescando.testing.simulation.run import SPAN_S, Facts
 from crescando.types import KeyRange, MessageKind, ProcessId
 
 LEASES_S = (0.4, 1.5, 4.0)
-"""Of pins: some end while much happens."""
+"""Short enough that some pins expire during the run."""
 
 NEVER_S = float("inf")
 
 
 @dataclass(slots=True)
 class PinScript:
-    """One pin, and what is known of it.
+    """One pin, as the clients know it.
 
     Attributes
     ----------
-    pin : PinId
-    lease_s : float
     token : int
-        Of its message.
+        The token of its `Pin` message.
     until_s : float
-        From when on nobody keeps it who had delivered it when it was stable; never, if that is not known.
-    holdings : dict of ProcessId to Holding
-    is_released : bool
+        The time by which it has expired on all processes that confirmed it; infinite if unknown.
     """
 
     pin: PinId
@@ -70,19 +68,19 @@ class PinScript:
 
 @dataclass(frozen=True, slots=True)
 class Asking:
-    """One question on its way."""
+    """A pin request in flight."""
 
     script: PinScript
     process: ProcessId
     question: PinQuestion
     asked_s: float
     rows: tuple[Row, ...] = ()
-    """What came of the same part before."""
+    """The rows of the earlier pages of the same fetch."""
 
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """The rows of a range that a process gave of a pin."""
+    """The rows that a process returned for one range of a pin."""
 
     pin: PinId
     process: ProcessId
@@ -91,13 +89,7 @@ class Seen:
 
 
 class PinningCluster(ElasticCluster):
-    """A cluster whose table is pinned; see the rules of the file for the parameters of `ElasticCluster`.
-
-    Attributes
-    ----------
-    pins : list of PinScript
-    seen : list of Seen
-    """
+    """An `ElasticCluster` whose clients create, read, renew and release pins."""
 
     def __init__(self, seed: int, **options: Any) -> None:
         self.pins: list[PinScript] = []
@@ -115,7 +107,7 @@ class PinningCluster(ElasticCluster):
             self.time.call_at(when_s, self._look_at_some)
             when_s += self._pinning.expovariate(25.0)
 
-    # What clients do.
+    # Client actions.
 
     def _someone(self) -> Client | None:
         clients = self.alive("client")
@@ -126,7 +118,7 @@ class PinningCluster(ElasticCluster):
         if core is None or core.is_over:
             return
         script, lease_s = self.clients[core.me], self._pinning.choice(LEASES_S)
-        # What lies around it in the order is executed in the same cycle, now and then.
+        # Surround the pin with operations, which sometimes execute in the same cycle.
         self.burst(script, 3)
         token = script.next_token
         number = self.configure(script, Pin((self.workload.schema.id,), lease_s))
@@ -147,7 +139,7 @@ class PinningCluster(ElasticCluster):
             question: PinQuestion = Hold(script.pin)
         elif roll < 0.05 and not script.is_released:
             question = Renew(script.pin, rng.choice(LEASES_S))
-            # How long it is kept then depends on when the question arrives, if it does.
+            # The expiry now depends on whether and when the renewal arrives.
             script.until_s = NEVER_S
         elif roll < 0.1:
             script.is_released = True
@@ -173,7 +165,7 @@ class PinningCluster(ElasticCluster):
 
     def hear(self, core: Client, completion: Completion) -> None:
         for script in self.pins:
-            # Whoever had delivered it by now counts its lease from before.
+            # Every process that has delivered the pin started its lease before now.
             if (script.pin.client, script.token) == (core.me, completion.token) and not completion.error:
                 script.until_s = min(script.until_s, self.time.now_s() + script.lease_s)
         asking = self._asked.pop((core.me, completion.token), None)
@@ -204,12 +196,12 @@ class PinningCluster(ElasticCluster):
             self.seen.append(Seen(script.pin, asking.process, question.key_range, tuple(sorted(rows))))
 
     def late_answers(self, facts: Facts) -> list[str]:
-        """Give what processes that never failed answered from pins whose lease was over."""
+        """Describe the reads of expired pins that were served by processes never declared failed."""
         return [text for process, text in self._late if process not in facts.q.suspected]
 
 
 def check_pins(world: PinningCluster, facts: Facts) -> Violations:
-    """Whatever was given of a pin is what the model had at its place, and nobody keeps one for ever."""
+    """Check pinned reads against the model at the pin's position, and that all pins are released."""
     found: Violations = [
         f"pins: {late}, although its lease had expired" for late in world.late_answers(facts)
     ]

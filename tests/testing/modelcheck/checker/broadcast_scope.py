@@ -1,8 +1,6 @@
-"""A small scope over the real cores of an atomic broadcast: its members, and values to propose.
+"""The model-checking scope for atomic broadcast: a few members, and values to propose.
 
-What is looked at is what the contracts promise and what goes over the wire,
-never how a core keeps it. Names of violations are the kinds by which an
-exploration reports them.
+It observes only the public interface and the wire messages, never a core's internal state.
 """
 
 from __future__ import annotations
@@ -23,14 +21,14 @@ from crescando.types import ProcessId
 from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
 
 TIMING = PaxosTiming(heartbeat_s=0.5, election_s=1.0, window=4, lag=2)
-"""Few heartbeats to an election time, so that few timers lead to an election; a lag that can be exceeded."""
+"""Few heartbeats per election timeout, so that few timers cause an election, and a lag that can be exceeded.
+"""
 
 
 class Steady(random.Random):
-    """Chance without a state: always the same part of an interval.
+    """A stateless generator that always returns the middle of an interval.
 
-    Clocks are independent of each other in an exploration, so which of two
-    members' jitter is longer is explored without it.
+    Jitter is not needed, because independent clocks already cover every order of timeouts.
     """
 
     def uniform(self, a: float, b: float) -> float:
@@ -38,7 +36,7 @@ class Steady(random.Random):
 
 
 class Member:
-    """A broadcast core as a process: takes what is learned into a list, the state machine."""
+    """A process that drives a broadcast core and appends the learned values to a list."""
 
     def __init__(self, me: ProcessId, broadcast: AtomicBroadcast[str]) -> None:
         self.me = me
@@ -70,7 +68,7 @@ class Member:
                 self.broadcast.provide_snapshot(peer, self.broadcast.learned, self.learned)
             self._take(self.broadcast.flush(now_s), out)
         if getattr(self.broadcast, "is_quiet", False):
-            # It speaks of the turn that ends here: states that differ by it alone are the same.
+            # The flag describes only this turn; clear it so that otherwise equal states merge.
             self.broadcast.is_quiet = False  # type: ignore[attr-defined]
         return out
 
@@ -96,22 +94,18 @@ def _can_propose(member: Any) -> bool:
 
 @dataclass(frozen=True)
 class BroadcastScope:
-    """Members of a broadcast group, and senders whose values any leader may be asked to propose.
+    """A broadcast group, and values that any leader may be requested to propose.
 
     Parameters
     ----------
-    routers : tuple of ProcessId
-    make_broadcast : callable
-        Makes a member that remembers nothing.
     senders : tuple of tuple of str
-        The values of each sender, in its order.
+        The values of each sender, in order.
     majority : int
-        Votes that decide; 0 if it changes on the way, and only what is learned is compared.
-    more : tuple of Ask
-        Further requests, as for a change of membership.
-    late : tuple of ProcessId
+        The quorum size. With 0, for a changing membership, only learned values are compared.
+    more : tuple of ExternalRequest
+        Further requests, such as membership changes.
     waking, crashing : frozenset of ProcessId, optional
-        Whose timers are of interest, and who may crash; all by default.
+        The routers whose timers may fire, and those that may crash; all by default.
     """
 
     routers: tuple[ProcessId, ...]
@@ -127,12 +121,11 @@ class BroadcastScope:
 
     @property
     def processes(self) -> tuple[ProcessId, ...]:
-        """Every router."""
         return self.routers
 
     @property
     def asks(self) -> tuple[Ask, ...]:
-        """One request a sender, as often as it has values."""
+        """One request per sender, repeated once per value, and those in `more`."""
         return (
             *(
                 Ask(f"propose {'/'.join(values)}", self.routers, _can_propose, _propose(values), len(values))
@@ -142,35 +135,30 @@ class BroadcastScope:
         )
 
     def make(self, me: ProcessId) -> Member:
-        """Make a member."""
         return Member(me, self.make_broadcast(me))
 
     def are_linked(self, a: ProcessId, b: ProcessId) -> bool:
-        """Every two routers keep a session."""
         return True
 
     def may_wake(self, process: ProcessId) -> bool:
-        """Whether this router's timers are of interest."""
         return self.waking is None or process in self.waking
 
     def may_crash(self, process: ProcessId) -> bool:
-        """Whether this router may crash."""
         return self.crashing is None or process in self.crashing
 
     def observe(self, before: Member | None, after: Member, message: Any, output: Output) -> Seen:
-        """Look at promises, votes, proposals and what is learned."""
         return look_at_order(before, after, output)
 
     def on_lost(self, message: Any) -> Seen:
-        """Remember of which ballot something was lost: its leader need not get on."""
+        """Record the ballot of a lost message, whose leader is then exempt from making progress."""
         return Seen(((("lossy", message.ballot), True),))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
-        """Give what is decided, whether anybody knows it or not."""
+        """Return the decisions that the votes imply, whether or not any member has learned them."""
         return decided(facts, self.majority) if self.majority else ()
 
     def at_rest(self, live: Mapping[ProcessId, Member], facts: Facts) -> Iterable[str]:
-        """The leader whose ballot a majority has promised has learned all that it has proposed."""
+        """Check that a leader with a quorum has learned everything that it proposed."""
         for me in effective_leaders(live, facts, self.majority):
             broadcast = live[me].broadcast
             proposed = {
@@ -181,17 +169,11 @@ class BroadcastScope:
                 yield f"hole: {me} proposed {left} and never learns beyond {broadcast.learned}"
 
 
-# What holds of any atomic broadcast of ballots, whoever uses it.
+# Checks shared by all scopes that use a ballot-based atomic broadcast.
 
 
 class Ordered(Protocol):
-    """A process that has a broadcast core and remembers what that gave out.
-
-    Attributes
-    ----------
-    base : int
-        The instance of the snapshot that `learned` begins after.
-    """
+    """A process with a broadcast core. `learned` holds the values after the snapshot at instance `base`."""
 
     me: ProcessId
 
@@ -206,19 +188,19 @@ class Ordered(Protocol):
 
 
 def word_of(value: Any) -> Hashable:
-    """Give a proposed value as a word to compare it by."""
+    """Return a hashable form of a proposed value. Consensus-internal values become tuples."""
     if value is None or isinstance(value, str):
         return value
     return wire.encode_any(value) if isinstance(value, Batch) else ("inner", value)
 
 
 def given_out(word: Hashable) -> Hashable:
-    """Give what members give out of a value: what is only for the broadcast itself looks like a no-op."""
+    """Return a value as the application learns it: consensus-internal values appear as no-ops."""
     return None if isinstance(word, tuple) else word
 
 
 def look_at_order(before: Ordered | None, after: Ordered, output: Output) -> Seen:
-    """Look at one step of a member: promises, votes, proposals and what is learned."""
+    """Extract the promises, votes, proposals and learned values of one turn."""
     facts: dict[Fact, None] = {}
     faults: list[str] = []
     promised = before.broadcast.ballot if before is not None else None
@@ -252,7 +234,7 @@ def look_at_order(before: Ordered | None, after: Ordered, output: Output) -> See
 
 
 def decided(facts: Facts, majority: int) -> Iterable[Fact]:
-    """Give every instance for which so many have voted in one ballot."""
+    """Yield the facts for every instance that has a quorum of votes in one ballot."""
     votes = Counter((key[1], key[2]) for key in facts if key[0] == "vote")
     for (ballot, instance), n in votes.items():
         value = facts.get(("ballot", ballot, instance), _UNKNOWN)
@@ -262,7 +244,7 @@ def decided(facts: Facts, majority: int) -> Iterable[Fact]:
 
 
 def effective_leaders(live: Mapping[ProcessId, Ordered], facts: Facts, majority: int) -> Iterable[ProcessId]:
-    """Give who leads a majority, and lost nothing that it would not say again."""
+    """Yield the leaders that have a quorum and whose ballot has lost no message."""
     promised = [process.broadcast.ballot for process in live.values()]
     for me, process in live.items():
         ballot = process.broadcast.ballot

@@ -1,10 +1,10 @@
-"""Cheap copies of pure cores, and their exact identity, for exploring many states.
+"""Copy cores cheaply and compute hashable keys of their state, without knowing their classes.
 
-Rules of the file: nothing is known of any core, only of kinds of values. Values
-that cannot change are shared between copies; everything else is copied once
-per place where it lives, so that aliases stay aliases. Two values have one
-identity only if they behave alike: the order of a dict counts, that of a set
-does not. A source of chance is shared, so it must be one without a state.
+Invariants:
+
+- Copies share immutable values. Each mutable object is copied once, so aliases are preserved.
+- Values have equal keys only if they behave identically; dict order counts and set order does not.
+- Random generators are shared, so they must be stateless.
 """
 
 from __future__ import annotations
@@ -41,12 +41,12 @@ _SHARED: dict[type, bool] = {}
 
 
 def duplicate(value: Any) -> Any:
-    """Give a copy that shares with `value` only what cannot change."""
+    """Return a deep copy that shares only immutable values."""
     return _duplicate(value, {})
 
 
 def identity(value: Any) -> Hashable:
-    """Give something hashable that is equal for values in the same state, and only for those."""
+    """Return a hashable key that is equal exactly for values in the same state."""
     return _identity(value, {})
 
 
@@ -61,7 +61,7 @@ def _duplicate(value: Any, memo: _Memo) -> Any:
     if copier is not None:
         return copier(value, memo)
     if isinstance(value, tuple):
-        # A tuple cannot change, but what it holds may.
+        # A tuple is immutable, but its items may not be.
         parts = [_duplicate(part, memo) for part in value]
         if all(new is old for new, old in zip(parts, value, strict=True)):
             return value
@@ -138,7 +138,7 @@ def _is_shared(kind: type) -> bool:
 
 
 def _attributes(kind: type) -> tuple[str, ...]:
-    """Give the slots of a class; what lies in a ``__dict__`` is not among them."""
+    """Return the slot names of a class and its bases."""
     known = _ATTRIBUTES.get(kind)
     if known is None:
         found: dict[str, None] = {}

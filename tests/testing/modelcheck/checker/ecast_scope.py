@@ -1,8 +1,7 @@
-"""A small scope over the real cores of E-Cast: routers, and processes that send to each other.
+"""The model-checking scope for E-Cast: routers, and endpoints that multicast to all endpoints.
 
-Every storage process is a sender and a destination of every message, so that
-each of them must see the whole order: positions ascend, numbers of a sender
-follow one another, and what is told stable was delivered by all.
+Every endpoint is a destination of every message, so each must see the whole log: positions ascend, a sender's
+numbers are consecutive, and all endpoints have delivered a stable message.
 """
 
 from __future__ import annotations
@@ -30,7 +29,7 @@ from tests.testing.modelcheck.checker.scope import Ask, Fact, Facts, Seen
 
 
 class Remembering:
-    """A broadcast core that remembers what it gave out; an `AtomicBroadcast`."""
+    """An `AtomicBroadcast` that records the values that another learns."""
 
     def __init__(self, inner: AtomicBroadcast[Batch]) -> None:
         self.inner = inner
@@ -41,7 +40,6 @@ class Remembering:
         return getattr(self.inner, name)
 
     def flush(self, now_s: float) -> BroadcastOutput[Batch]:
-        """End the turn, and remember."""
         output = self.inner.flush(now_s)
         if output.install is not None:
             self.base, self.given = output.install[0], ()
@@ -50,7 +48,7 @@ class Remembering:
 
 
 class Routing:
-    """A router core as a process to look at."""
+    """A router core, with the attributes of `BroadcastProcess`."""
 
     def __init__(self, core: Router[Any], memory: Remembering) -> None:
         self.me = core.me
@@ -59,17 +57,16 @@ class Routing:
 
     @property
     def broadcast(self) -> AtomicBroadcast[Any]:
-        """The broadcast core."""
         return self.memory.inner
 
     @property
     def base(self) -> int:
-        """The instance of the snapshot that it began from."""
+        """The instance of the last installed snapshot, or 0."""
         return self.memory.base
 
     @property
     def learned(self) -> tuple[tuple[int, Hashable], ...]:
-        """What was learned since."""
+        """The values learned since `base`."""
         return self.memory.given
 
     def on_start(self, now_s: float) -> None:
@@ -92,7 +89,7 @@ class Routing:
 
 
 class Ending:
-    """An application end point as a process to look at: what it delivered and was told."""
+    """An application endpoint that records its deliveries and its highest stable number."""
 
     def __init__(self, core: Application) -> None:
         self.me = core.me
@@ -142,20 +139,14 @@ def _can_submit(process: Any) -> bool:
 
 @dataclass(frozen=True)
 class ECastScope:
-    """Routers, and storage processes that multicast to all of themselves.
+    """Routers, and endpoints that multicast to all endpoints.
 
     Parameters
     ----------
-    routers, ends : tuple of ProcessId
-    make_router, make_application : callable
-        Make a router's core over a broadcast core, and a process's end point.
-    make_broadcast : callable
-        Makes a broadcast member that remembers nothing.
     numbers : int
-        How many messages each end submits.
-    majority : int
+        The number of messages that each endpoint submits.
     waking, crashing : frozenset of ProcessId, optional
-        Whose timers are of interest, and who may crash; all routers by default.
+        The processes whose timers may fire, and those that may crash; the routers by default.
     """
 
     routers: tuple[ProcessId, ...]
@@ -173,35 +164,30 @@ class ECastScope:
 
     @property
     def processes(self) -> tuple[ProcessId, ...]:
-        """Routers first."""
         return (*self.routers, *self.ends)
 
     @property
     def asks(self) -> tuple[Ask, ...]:
-        """One request an end."""
+        """One request per endpoint."""
         return tuple(Ask("submit", (end,), _can_submit, _submit, self.numbers) for end in self.ends)
 
     def make(self, me: ProcessId) -> Routing | Ending:
-        """Make a router or an end."""
         if me in self.ends:
             return Ending(self.make_application(me))
         memory = Remembering(self.make_broadcast(me))
         return Routing(self.make_router(me, memory), memory)
 
     def are_linked(self, a: ProcessId, b: ProcessId) -> bool:
-        """Routers keep a session with everybody, ends with routers."""
+        """Endpoints connect only to routers."""
         return a in self.routers or b in self.routers
 
     def may_wake(self, process: ProcessId) -> bool:
-        """Whether this router's timers are of interest; ends have none that are."""
         return process in self.routers if self.waking is None else process in self.waking
 
     def may_crash(self, process: ProcessId) -> bool:
-        """Whether this process may crash."""
         return process in self.routers if self.crashing is None else process in self.crashing
 
     def observe(self, before: Any, after: Any, message: Any, output: Output) -> Seen:
-        """Look at one step of a router or of an end."""
         if isinstance(after, Ending):
             return self._look_at_end(before, after)
         return look_at_order(before, after, output)
@@ -228,15 +214,15 @@ class ECastScope:
         return Seen(tuple(facts), demands, tuple(faults))
 
     def on_lost(self, message: Any) -> Seen:
-        """Remember of which ballot something was lost: its leader need not get on."""
+        """Record the ballot of a lost message, whose leader is then exempt from making progress."""
         return Seen(((("lossy", message.ballot), True),))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
-        """Give what is decided, whether anybody knows it or not."""
+        """Return the decisions that the votes imply, whether or not any router has learned them."""
         return decided(facts, self.majority)
 
     def at_rest(self, live: Mapping[ProcessId, Any], facts: Facts) -> Iterable[str]:
-        """With a leader, everything submitted was delivered by all, and its sender knows."""
+        """Check that every submitted message is stable if there is a leader with a quorum."""
         routers = {me: process for me, process in live.items() if isinstance(process, Routing)}
         for me in effective_leaders(routers, facts, self.majority):
             for end in self.ends:

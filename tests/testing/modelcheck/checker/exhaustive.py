@@ -1,15 +1,11 @@
-"""Every interleaving of a small scope: explicit states over the real cores, to a depth.
+"""Explore every interleaving of a scope breadth-first, up to a depth.
 
-What is explored is every order of message deliveries, timers, requests, crashes,
-session ends and message losses that a scope allows. A state that was met before
-is not expanded again; schedules are counted as the paths of the graph of states,
-so that none is left out of the count, and every step of every schedule has been
-looked at.
+The actions are message deliveries, timers, requests, crashes, connection resets and message losses. Each
+state is expanded once; schedules are counted as paths in the state graph.
 
-Why it is fast enough: inputs at different processes commute, since each takes
-from its own queues and appends to those of others. Both orders end in equal
-states, so recognising states merges what a partial-order reduction would have
-to prove equal first; and a single process's turn is computed only once.
+Inputs at different processes commute, since each process takes from its own queues and appends to others'.
+Both orders reach the same state, so merging equal states has the effect of a partial-order reduction. In
+addition, each distinct turn of a process is computed only once.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ from tests.testing.modelcheck.checker.state import SETTLE, Action, State, Whole
 
 @dataclass(frozen=True, slots=True)
 class Violation:
-    """What went wrong, and the shortest schedule that shows it."""
+    """A violation, and the shortest schedule that leads to it."""
 
     text: str
     schedule: tuple[str, ...]
@@ -35,22 +31,22 @@ class Violation:
 
 @dataclass(slots=True)
 class Exploration:
-    """What an exploration gave.
+    """The result of an exploration.
 
     Attributes
     ----------
     depth : int
-        Every schedule of so many actions was explored (or of fewer, if nothing can follow).
-    is_whole : bool
-        No schedule is longer than `depth`.
+        All schedules of up to this many actions were explored.
+    is_complete : bool
+        Whether no schedule is longer than `depth`.
     states, transitions, turns : int
-        States of the whole, actions taken between them, and different turns of one process.
+        The numbers of global states, edges between them, and distinct turns of single processes.
     schedules, with_leader_change : int
-        Distinct schedules, and those in which another leadership began.
+        The number of distinct schedules, and of those that elect a new leader.
     at_rest : int
-        States in which everything had arrived.
+        The number of quiescent states.
     violations : dict of str to Violation
-        By kind, the text before the first colon.
+        By kind, which is the message up to its first colon.
     """
 
     depth: int = 0
@@ -73,16 +69,7 @@ class Exploration:
 
 
 class Explorer:
-    """Explores one scope.
-
-    Parameters
-    ----------
-    scope : Scope
-    left : Left
-        What may happen in all, beside deliveries and requests.
-    script : sequence of Action
-        What happens first, once.
-    """
+    """Explores one scope within a fault budget, starting from the state that `script` reaches."""
 
     def __init__(self, scope: Scope, left: Left, script: Sequence[Action] = (SETTLE,)) -> None:
         self.scope = scope
@@ -95,15 +82,14 @@ class Explorer:
     def explore(
         self, depth: int, *, states_max: int = 1 << 30, until: frozenset[str] = frozenset()
     ) -> Exploration:
-        """Explore every schedule of `depth` actions; call it once.
+        """Explore every schedule of `depth` actions. Call this only once.
 
         Parameters
         ----------
-        depth : int
         states_max : int
-            With more states, the exploration ends with the last depth that it finished.
+            Beyond this number of states, stop and report the last completed depth.
         until : frozenset of str
-            Go on after a violation until one of these kinds was found.
+            Continue after a violation until one of these kinds is found.
         """
         found = Exploration()
         numbers = {self.first: 0}
@@ -142,7 +128,7 @@ class Explorer:
         self._after.append(tuple(following))
 
     def resting(self) -> Iterator[tuple[State, tuple[str, ...]]]:
-        """Give every state met in which everything had arrived, and a shortest schedule to it."""
+        """Yield every quiescent state found, with a shortest schedule to it."""
         for number, state in enumerate(self._states):
             if number and self.whole.is_at_rest(state):
                 yield state, self._schedule(*self._origin[number])
@@ -155,10 +141,10 @@ class Explorer:
         return tuple(reversed(words))
 
     def _count(self, found: Exploration) -> None:
-        """Count paths, level by level; one that ends early is a schedule too.
+        """Count the paths level by level, including those that end early.
 
-        Of a graph that is known to its ends, all paths are followed to theirs: the
-        same state may be reached by schedules of different lengths.
+        A complete graph is followed to its ends, beyond `depth`, because schedules of different lengths can
+        reach the same state.
         """
         found.states, found.turns = len(self._states), len(self.whole.turns)
         level: Counter[int] = Counter({0: 1})
@@ -181,14 +167,9 @@ class Explorer:
             found.with_leader_change += n if self.whole.n_leaders(self._states[number]) > leaders else 0
 
     def carry_out(self, depth: int) -> tuple[int, list[str]]:
-        """Carry out every schedule of `depth` actions one by one, recognising nothing.
+        """Run every schedule of `depth` actions without merging states, as a cross-check of `explore`.
 
-        What `explore` counts and finds, done in the plainest way, to check it by.
-
-        Returns
-        -------
-        schedules : int
-        faults : list of str
+        Returns the number of schedules and their violations.
         """
         return self._carry_out(self.first, depth)
 

@@ -1,8 +1,7 @@
-"""What becomes of processes at rest when nothing goes wrong any more.
+"""Run a quiescent state forward without faults, to check liveness.
 
-Rules of the file: an exploration says what must not happen in any order of
-events; that something comes to pass at all is judged from every state at rest,
-by letting time go on, one clock for all, until a given while is over.
+An exploration checks only safety. Progress is checked from each quiescent state, by running its processes on
+one shared clock for a fixed time.
 """
 
 from __future__ import annotations
@@ -17,20 +16,9 @@ from tests.testing.modelcheck.checker.state import State, Whole
 
 
 class Calm:
-    """Copies of the running processes of a state at rest, with sessions between every two.
+    """Copies of the running processes of a quiescent state, in which all connections are open.
 
-    Parameters
-    ----------
-    whole : Whole
-    state : State
-        Nothing is on its way, and every session is there.
-
-    Attributes
-    ----------
-    live : dict of ProcessId to Subject
-    stopped : dict of ProcessId to str
-        Those that have stopped themselves meanwhile, and why.
-    now_s : float
+    `stopped` maps each process that has since stopped itself to its reason.
     """
 
     def __init__(self, whole: Whole, state: State) -> None:
@@ -46,7 +34,7 @@ class Calm:
         self._sent: deque[tuple[ProcessId, ProcessId, Any]] = deque()
 
     def go_on(self, for_s: float) -> None:
-        """Let time go on; messages take none."""
+        """Advance time, delivering messages instantly."""
         end_s = self.now_s + for_s
         while True:
             while self._sent:

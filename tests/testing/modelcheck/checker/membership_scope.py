@@ -1,12 +1,13 @@
-"""A small scope in which the membership changes: every instance is judged by whoever governs it.
+"""The model-checking scope for membership changes.
 
-Rules of the file: who governs what is worked out here from the votes on the
-wire and the rule of R-alpha alone (Lamport, Malkhi, Zhou 2010), never by asking
-a member. Kinds of violation: ``early`` is a vote or a proposal before the tail
-is held (INV-7), ``claim`` a word about more than is held, ``membership`` a
-member that believes in another membership than the order's, ``undecided``
-something learned that no quorum of the governing members has voted for,
-``released`` a leaver let go before a quorum holds all that it had a part in.
+The membership of each instance is derived from the observed votes and the R-alpha rule (Lamport, Malkhi, Zhou
+2010), never from a member's state. The kinds of violation include:
+
+- ``early``: a vote or proposal more than alpha instances beyond what the member has learned.
+- ``claim``: a member reports more learned instances than it has.
+- ``membership``: a member's membership differs from the derived one.
+- ``undecided``: a value is learned without a quorum of its instance's members.
+- ``released``: a removed member is dismissed before a new quorum holds all instances that it voted in.
 """
 
 from __future__ import annotations
@@ -34,12 +35,12 @@ from tests.testing.modelcheck.checker.scope import Fact, Facts, Key, Seen
 
 @dataclass(slots=True)
 class Order:
-    """What is decided, and by whom, as the votes on the wire have it.
+    """The decisions and memberships that the observed votes imply.
 
     Attributes
     ----------
     decided : list of (int, object)
-        Every instance with a quorum of its members behind a value, once per value.
+        Each instance and value with a quorum of that instance's members.
     memberships : list of Membership
         Oldest first.
     learned : int
@@ -51,24 +52,18 @@ class Order:
     learned: int = 0
 
     def of(self, instance: int) -> Membership:
-        """Give the membership that governs an instance."""
+        """Return the membership that governs an instance."""
         return next(known for known in reversed(self.memberships) if known.start <= instance)
 
     def since(self, instance: int) -> list[Membership]:
-        """Give every membership that governs an instance or a later one."""
+        """Return the memberships that govern an instance or a later one."""
         return [self.of(instance), *(known for known in self.memberships if known.start > instance)]
 
 
 def order_of(facts: Facts, genesis: Membership, alpha: int) -> Order:
-    """Work out what the votes have decided.
+    """Derive the decisions from the facts that `observe_broadcast` recorded.
 
-    Parameters
-    ----------
-    facts : mapping
-        With those of `look_at_order`.
-    genesis : Membership
-    alpha : int
-        Distance from a change to the first instance that it governs.
+    `alpha` is the distance from a change to the first instance that it governs.
     """
     votes: dict[int, dict[Ballot, set[ProcessId]]] = defaultdict(lambda: defaultdict(set))
     for key in facts:
@@ -95,7 +90,7 @@ def order_of(facts: Facts, genesis: Membership, alpha: int) -> Order:
 
 
 def _take(order: Order, value: object, alpha: int) -> None:
-    """Let a decided change, unless it is void, govern from alpha instances later on."""
+    """Apply a decided membership change from `alpha` instances later on, unless it is void."""
     change = value[1] if isinstance(value, tuple) else None
     newest = order.memberships[-1]
     if not isinstance(change, Change) or change.number != newest.number or newest.start > order.learned:
@@ -107,26 +102,20 @@ def _take(order: Order, value: object, alpha: int) -> None:
 
 
 def is_majority(voters: Collection[ProcessId], members: Collection[ProcessId]) -> bool:
-    """Whether more than half of `members` are among the voters."""
+    """Return whether more than half of `members` are among the voters."""
     return 2 * sum(member in voters for member in members) > len(members)
 
 
 @dataclass(frozen=True, kw_only=True)
 class MembershipScope(BroadcastScope):
-    """Members of a group that changes on the way.
-
-    Parameters
-    ----------
-    genesis : Membership
-    alpha : int
-    """
+    """A broadcast group whose membership changes, starting from `genesis`."""
 
     genesis: Membership
     alpha: int
     majority: int = 0
 
     def observe(self, before: Member | None, after: Member, message: object, output: Output) -> Seen:
-        """Look at what any member shows, and whether it holds what it speaks of."""
+        """Also check that a member neither votes nor reports too far beyond what it has learned."""
         seen = look_at_order(before, after, output)
         learned = after.broadcast.learned
         faults = list(seen.faults)
@@ -137,7 +126,7 @@ class MembershipScope(BroadcastScope):
                 faults.append(f"claim: {after.me} has learned {learned}, but sends {sent}")
         facts = dict.fromkeys(fact for fact in seen.facts if fact[0][0] != "membership")
         demands = [fact for fact in seen.facts if fact[0][0] == "membership"]
-        # What is given out must be decided; one that was never proposed is not decided either.
+        # A learned value must be decided, which implies that it was proposed.
         demands += [(("undecided", *key[1:]), word) for key, word in facts if key[0] == "instance"]
         membership = after.broadcast.membership
         if learned >= membership.start - 1:
@@ -149,7 +138,7 @@ class MembershipScope(BroadcastScope):
         return Seen(tuple(facts), tuple(demands), tuple(faults))
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
-        """Give what is decided, the memberships that follow, and which leavers are needed no more."""
+        """Yield the decisions, the resulting memberships, and the removed members that may be dismissed."""
         order = order_of(facts, self.genesis, self.alpha)
         for instance, value in order.decided:
             yield ("decided", instance), value
@@ -165,7 +154,7 @@ class MembershipScope(BroadcastScope):
             before = membership.members
 
     def at_rest(self, live: Mapping[ProcessId, Member], facts: Facts) -> Iterable[str]:
-        """A leader that is followed has learned what it proposed, and its last change is in force."""
+        """Check that a leader with a quorum has learned its proposals and that its last change is in effect."""
         order = order_of(facts, self.genesis, self.alpha)
         for me, process in live.items():
             ballot, learned = process.broadcast.ballot, process.broadcast.learned
@@ -181,13 +170,13 @@ class MembershipScope(BroadcastScope):
                 yield f"halfway: {order.memberships[-1]} never takes effect at the leader {me}"
 
     def can_go_on(self, live: Mapping[ProcessId, Member], facts: Facts) -> bool:
-        """Whether enough run to decide whatever comes after all that anybody running has learned."""
+        """Return whether the live members form a quorum for every instance that none of them has learned."""
         order = order_of(facts, self.genesis, self.alpha)
         learned = max((process.broadcast.learned for process in live.values()), default=0)
         return all(is_majority(live, known.members) for known in order.since(learned + 1))
 
     def after_calm(self, live: Mapping[ProcessId, Member], stopped: Mapping[ProcessId, str]) -> Iterable[str]:
-        """Give what is wrong after a while without faults: one leads, all know all, and leavers are gone."""
+        """Check the state after a fault-free period: one leader, equal logs, and removed members stopped."""
         memberships = {process.broadcast.membership for process in live.values()}
         newest = max(memberships, key=lambda known: known.number)
         members = {me: process for me, process in live.items() if me in newest.members}
@@ -214,7 +203,7 @@ def _is_proposed(key: Key, ballot: Ballot, learned: int) -> bool:
 
 
 def _holders(facts: Facts, number: int) -> Iterator[ProcessId]:
-    """Give who has held all that came before this membership or a later one."""
+    """Yield the members that have learned all instances before this membership or a later one."""
     for key in facts:
         if key[0] == "holds" and int(str(key[2])) >= number:
             assert isinstance(key[1], ProcessId)

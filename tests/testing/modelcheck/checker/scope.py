@@ -1,8 +1,7 @@
-"""What an exploration is told: processes, requests, how much may go wrong, and what must hold.
+"""The definition of a model-checking scope: its processes, requests, fault budget and invariants.
 
-Rules of the file: nothing here runs anything. What must never happen is said
-as facts: a key that is given two values (an instance, a ballot, a position) is
-a violation, whoever gave them and whenever.
+Safety properties are stated as facts. It is a violation if one key, such as an instance, ballot or position,
+is ever assigned two values.
 """
 
 from __future__ import annotations
@@ -15,7 +14,7 @@ from crescando.process import Output
 from crescando.types import ProcessId
 
 Key = tuple[Hashable, ...]
-"""What a fact is about: its kind, and which one of that kind."""
+"""The subject of a fact: its kind, followed by identifiers."""
 
 Fact = tuple[Key, Hashable]
 """A key and its only value; another value for the same key is a violation."""
@@ -24,7 +23,7 @@ Facts = Mapping[Key, Hashable]
 
 
 class Subject(Protocol):
-    """A process that can be explored: what a driver tells a core, less what no scope needs."""
+    """The part of `ProcessCore` that the model checker drives."""
 
     def on_start(self, now_s: float) -> None: ...
 
@@ -41,17 +40,16 @@ class Subject(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Ask:
-    """A request from outside that may come `times` times, at any moment.
+    """A client or operator request that may arrive at any moment, up to `times` times.
 
     Attributes
     ----------
-    name : str
-    of : tuple of ProcessId
-        Any one of these is asked.
-    can : callable
-        Whether a process would take it now.
-    do : callable
-        Asks; the second argument counts the requests of this kind from 0.
+    targets : tuple of ProcessId
+        The processes that may receive it.
+    is_enabled : callable
+        Returns whether a process would accept it now.
+    apply : callable
+        Makes the request, given the process, the number of earlier such requests, and the time.
     """
 
     name: str
@@ -62,7 +60,7 @@ class Ask:
 
 
 class Left(NamedTuple):
-    """How much may still happen, by kind."""
+    """The remaining number of actions of each kind."""
 
     wake: int = 0
     pause: int = 0
@@ -75,15 +73,14 @@ class Left(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Seen:
-    """What one step of a process showed.
+    """What one turn of a process revealed.
 
     Attributes
     ----------
-    facts : tuple of Fact
     demands : tuple of Fact
-        What must have become a fact before.
+        Facts that must already hold once `facts` and their consequences have been added.
     faults : tuple of str
-        What is wrong with the step itself.
+        Violations by the turn itself.
     """
 
     facts: tuple[Fact, ...] = ()
@@ -92,61 +89,61 @@ class Seen:
 
 
 class Scope(Protocol):
-    """What is explored, and what must hold."""
+    """The system to explore, and its invariants."""
 
     @property
     def processes(self) -> tuple[ProcessId, ...]:
-        """All of them, those included that start later."""
+        """All processes, including those that start late."""
         ...
 
     @property
     def late(self) -> tuple[ProcessId, ...]:
-        """Those that are not there at the beginning."""
+        """The processes that are not started initially."""
         ...
 
     @property
     def asks(self) -> tuple[Ask, ...]:
-        """What may be asked."""
+        """The possible external requests."""
         ...
 
     @property
     def pause_s(self) -> float:
-        """By how much a paused process misses its timer, seconds."""
+        """The time by which a paused process misses its timer."""
         ...
 
     @property
     def lossy(self) -> tuple[type[Any], ...]:
-        """Messages that may be lost without the end of a session."""
+        """The message types that may be lost without a connection reset."""
         ...
 
     def make(self, me: ProcessId) -> Subject:
-        """Make a process that remembers nothing."""
+        """Create a process in its initial state."""
         ...
 
     def are_linked(self, a: ProcessId, b: ProcessId) -> bool:
-        """Whether two processes keep a session."""
+        """Return whether two processes are connected."""
         ...
 
     def may_wake(self, process: ProcessId) -> bool:
-        """Whether this process's timers are of interest."""
+        """Return whether this process's timers may fire."""
         ...
 
     def may_crash(self, process: ProcessId) -> bool:
-        """Whether this process may end."""
+        """Return whether this process may crash."""
         ...
 
     def observe(self, before: Any, after: Any, message: Any, output: Output) -> Seen:
-        """Look at one step; `before` is None at the start, `message` if none came."""
+        """Examine one turn. `before` is None at start-up, and `message` is None for other inputs."""
         ...
 
     def on_lost(self, message: Any) -> Seen:
-        """Look at a message that is lost."""
+        """Examine a lost message."""
         ...
 
     def derive(self, facts: Facts) -> Iterable[Fact]:
-        """Give what follows from facts."""
+        """Return the facts that follow from the given ones."""
         ...
 
     def at_rest(self, live: Mapping[ProcessId, Any], facts: Facts) -> Iterable[str]:
-        """Give what is wrong although every message has arrived and every session is there."""
+        """Return the violations of a quiescent state: all messages delivered and all connections open."""
         ...

@@ -1,11 +1,10 @@
-"""The state of several processes and what is on its way between them, and what may happen next.
+"""The global state of a scope's processes and links, and the actions that change it.
 
-Rules of the file: cores are driven as any driver drives them. Each process has
-a clock of its own that moves by its timers alone, so that no order of time-outs
-is left out. Sessions are FIFO; the end of one takes everything with it that is
-on its way, and either end is told of it whenever it comes to that. (That a part
-had arrived before is the schedule in which that part was delivered before: the
-two ends do not see each other in between.)
+Invariants:
+
+- Each process has its own clock, which only its timers advance, so every order of timeouts is covered.
+- Connections are FIFO. A reset discards all messages in flight, and each end is notified independently.
+  Partial delivery needs no separate action: it is the schedule that delivers that part before the reset.
 """
 
 from __future__ import annotations
@@ -18,33 +17,34 @@ from tests.testing.modelcheck.checker.scope import Key, Left, Scope
 from tests.testing.modelcheck.checker.turns import ABSENT, DOWN, Turn, Turns
 
 Action = tuple[str | int, ...]
-"""``deliver`` or ``lose`` from, to; ``wake``, ``pause``, ``crash``, ``restart`` or ``start`` which;
-``reset`` one, other; ``ask`` which, request."""
+"""A kind and its indexes: ``(deliver | lose, sender, receiver)``, ``(reset, process, peer)``,
+``(ask, process, request)`` or ``(wake | pause | crash | restart | start, process)``.
+"""
 
 SETTLE: Action = ("settle",)
-"""In a script only: deliver everything there is."""
+"""In a script only: deliver messages until all queues are empty."""
 
 END, BEGIN, REFUSED = -1, -2, -3
-"""In a queue beside numbers of messages: a session ends, one begins, or none can be had."""
+"""Queue entries other than message numbers: a connection closes, opens or is refused."""
 
 Queues = Sequence[tuple[int, ...]]
 
 
 class State(NamedTuple):
-    """The whole: plain numbers, so that it is cheap to compare.
+    """A global state, made of integers so that it is cheap to hash and compare.
 
     Attributes
     ----------
-    lives : tuple of int
-        Each process's state; negative if it is not running.
+    locals : tuple of int
+        The number of each process's local state; negative if it is not running.
     queues : tuple of tuple of int
-        What is on its way, by directed link.
-    told : int
-        Bit per directed link: its receiver was told that the session began.
-    left : Left
-    asked : tuple of int
-        How often each request was made.
+        The messages in flight on each directed link.
+    connected : int
+        One bit per directed link, set while its receiver considers the connection open.
+    n_requests : tuple of int
+        How often each external request has been made.
     facts : int
+        The number of the set of established facts.
     """
 
     lives: tuple[int, ...]
@@ -56,12 +56,7 @@ class State(NamedTuple):
 
 
 class Whole:
-    """The processes of a scope together.
-
-    Parameters
-    ----------
-    scope : Scope
-    """
+    """The initial state and the transitions of a scope."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
@@ -76,21 +71,12 @@ class Whole:
         self._asks = scope.asks
         self._shared: dict[Any, Any] = {}
 
-    # Where to begin.
+    # The initial state.
 
     def first(self, left: Left, script: Sequence[Action] = (SETTLE,)) -> State:
-        """Give the state after a script, with this much left to happen.
+        """Start all processes that are not late, run `script`, and return the state with the given budget.
 
-        Parameters
-        ----------
-        left : Left
-        script : sequence of Action
-            What happens once every present process has started, before everything is open.
-
-        Raises
-        ------
-        AssertionError
-            If the script itself shows a violation.
+        Raises `AssertionError` if the script itself causes a violation.
         """
         plenty = Left(*[1 << 20] * len(Left._fields))
         nobody = (ABSENT,) * len(self.processes)
@@ -111,10 +97,10 @@ class Whole:
         assert not faults, f"the script itself shows a violation at {self.describe(state, action)}: {faults}"
         return after
 
-    # What may happen.
+    # Transitions.
 
     def actions(self, state: State) -> list[Action]:
-        """Give everything that may happen next."""
+        """Return all enabled actions."""
         found: list[Action] = []
         lives, left = state.lives, state.left
         for k, queue in enumerate(state.queues):
@@ -148,7 +134,7 @@ class Whole:
         return head >= 0 and isinstance(self.turns.messages[head], self.scope.lossy)
 
     def act(self, state: State, action: Action) -> tuple[State, tuple[str, ...]]:
-        """Let one thing happen; gives the state after it and what was wrong."""
+        """Apply an action; return the next state and any violations."""
         kind, i = str(action[0]), int(action[1])
         queues = list(state.queues)
         if kind == "deliver":
@@ -215,14 +201,14 @@ class Whole:
     def _share(self, value: Any) -> Any:
         return self._shared.setdefault(value, value)
 
-    # Sessions.
+    # Connections.
 
     def _is_session(self, state: State, i: int, j: int) -> bool:
         links = self._link[i, j], self._link[j, i]
         return all(state.told >> link & 1 and self._is_open(state.queues, link) for link in links)
 
     def _is_open(self, queues: Queues, link: int) -> bool:
-        """Whether the end of the session is not already on its way."""
+        """Return whether no close notification is pending on a link."""
         return not queues[link] or queues[link][0] != END
 
     def _reset(self, queues: list[tuple[int, ...]], told: int, i: int, j: int) -> None:
@@ -246,30 +232,30 @@ class Whole:
                 queues[self._link[i, j]] += (BEGIN,)
                 queues[self._link[j, i]] = (BEGIN,)
 
-    # What is there to be looked at.
+    # Inspection.
 
     def facts(self, state: State) -> Mapping[Key, Hashable]:
-        """Give what has been established so far."""
+        """Return the facts established so far."""
         return self.turns.fact_sets[state.facts]
 
     def n_leaders(self, state: State) -> int:
-        """Give how many leaderships there have been."""
+        """Return the number of ballots that have had a leader."""
         return sum(1 for key in self.facts(state) if key[0] == "leader")
 
     def live(self, state: State) -> dict[ProcessId, Any]:
-        """Give the running processes, not to be changed."""
+        """Return the running processes, which are shared and must not be modified."""
         lives = zip(self.processes, state.lives, strict=True)
         return {process: self.turns.lives[life].subject for process, life in lives if life >= 0}
 
     def is_at_rest(self, state: State) -> bool:
-        """Whether all has arrived, and every two running processes have their session."""
+        """Return whether all queues are empty and all linked, running processes are connected."""
         lives = state.lives
         return not any(state.queues) and all(
             state.told >> k & 1 for k, (i, j) in enumerate(self.links) if lives[i] >= 0 and lives[j] >= 0
         )
 
     def describe(self, state: State, action: Action) -> str:
-        """Give an action in words."""
+        """Describe an action for a violation report."""
         kind, names = action[0], [self.processes[int(i)].node for i in action[1:]]
         if kind == "ask":
             return f"{names[0]} is asked to {self._asks[int(action[2])].name}"

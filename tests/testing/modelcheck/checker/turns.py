@@ -1,10 +1,8 @@
-"""The turns of single processes, and the facts that they establish, each computed once.
+"""Memoise the turns of single processes and the facts that they establish.
 
-Rules of the file: a core is pure, so a turn depends on the state of one process
-and on one input alone; however many states of the whole it occurs in, it is
-computed once and then looked up. States, messages and sets of facts become
-numbers, equal numbers for equal ones. A process at rest is never changed:
-every turn begins with a copy.
+A core is deterministic, so a turn depends only on one process's state and one input, and is computed once for
+all global states. Local states, messages and sets of facts are interned as integers. An interned process is
+never modified: each turn works on a copy.
 """
 
 from __future__ import annotations
@@ -18,15 +16,15 @@ from tests.testing.modelcheck.checker.clone import duplicate, identity
 from tests.testing.modelcheck.checker.scope import Fact, Key, Scope, Seen
 
 DOWN, ABSENT = -1, -2
-"""Instead of a state's number: a process that has ended, or has not started yet."""
+"""In place of a local state's number: the process has stopped, or has not started yet."""
 
 Cause = tuple[Any, ...]
-"""The input of a turn: its kind, and peer, message or request by number."""
+"""The input of a turn: its kind, and the index of its peer, message or request."""
 
 
 @dataclass(slots=True)
 class Life:
-    """A process between two turns, on its own clock."""
+    """A process between two turns, with its own clock."""
 
     subject: Any
     now_s: float
@@ -34,17 +32,16 @@ class Life:
 
 
 class Turn(NamedTuple):
-    """What one input makes of a process: its next state, and what leaves it.
+    """The effect of one input on a process.
 
     Attributes
     ----------
-    life : int
+    local : int
+        The number of its next state.
     send : tuple of (int, int)
-        Process and message, in order.
-    connect, reset : tuple of int
-    is_over : bool
-        The process stops itself.
-    seen : Seen
+        The receiver's index and the number of each message, in order.
+    stops : bool
+        Whether the process stops.
     """
 
     life: int
@@ -56,12 +53,7 @@ class Turn(NamedTuple):
 
 
 class Turns:
-    """Turns of a scope's processes.
-
-    Parameters
-    ----------
-    scope : Scope
-    """
+    """The interned states and memoised turns of a scope's processes."""
 
     def __init__(self, scope: Scope) -> None:
         self.scope = scope
@@ -79,17 +71,10 @@ class Turns:
         return len(self._turns)
 
     def turn(self, life: int, index: int, cause: Cause) -> Turn:
-        """Give what an input makes of a process.
+        """Return the effect of an input on the process at `index`, whose state has the number `local`.
 
-        Parameters
-        ----------
-        life : int
-            The state of the process, or that it is not running.
-        index : int
-            Which process.
-        cause : tuple
-            ``("message", peer, message)``, ``("connected" | "disconnected" | "refused", peer)``,
-            ``("wake",)``, ``("pause",)``, ``("ask", request, count)``, ``("start",)`` or ``("restart",)``.
+        `cause` is ``("message", peer, message)``, ``("connected" | "disconnected" | "refused", peer)``,
+        ``("wake",)``, ``("pause",)``, ``("ask", request, count)``, ``("start",)`` or ``("restart",)``.
         """
         key = (life, index, cause) if life < 0 else (life, cause)
         turn = self._turns.get(key)
@@ -113,7 +98,7 @@ class Turns:
             output = subject.flush(now_s)
             seen = self.scope.observe(before, subject, message, output)
         except (AssertionError, LookupError, TypeError, ValueError) as error:
-            # A member that breaks an invariant of its own stops; that is found as well.
+            # A core that violates one of its own assertions stops, which is reported too.
             return Turn(DOWN, (), (), (), True, Seen(faults=(f"broke down: {error!r} of {cause}",)))
         send = tuple(
             (self._index[peer], self._number_of(message))
@@ -125,7 +110,7 @@ class Turns:
         return Turn(number, send, connect, reset, bool(output.stop), seen)
 
     def _tell(self, subject: Any, cause: Cause, now_s: float) -> Any:
-        """Give a process its input; gives the message, if it is one."""
+        """Pass an input to a process; return the message if the input is one."""
         match cause:
             case ("start" | "restart",):
                 subject.on_start(now_s)
@@ -159,7 +144,7 @@ class Turns:
         return number
 
     def fold(self, facts: int, seen: Seen) -> tuple[int, tuple[str, ...]]:
-        """Add what was seen to a set of facts; gives the set's number and what is wrong."""
+        """Add an observation to a set of facts; return the new set's number and any violations."""
         if seen == _NOTHING:
             return facts, ()
         known = self._folds.get((facts, seen))
