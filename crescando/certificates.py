@@ -41,7 +41,7 @@ NEXT_FILE, NEXT_KEY_FILE = "next-authority.pem", "next-authority.key.pem"
 FORMER_FILE = "former-authority.pem"
 
 STEP_FILE = "rotation.txt"
-"""Names the step to a new authority that is being taken; there is none while nobody takes one."""
+"""Names the CA rotation step in progress; absent otherwise."""
 
 ANNOUNCED, REPLACED, FINISHED = "announced", "replaced", "finished"
 
@@ -53,10 +53,10 @@ NODE_LIFETIME = datetime.timedelta(days=30)
 AUTHORITY_LIFETIME = datetime.timedelta(days=5 * 365)
 
 SKEW = datetime.timedelta(minutes=5)
-"""Clocks of hosts differ; a certificate is valid a little before it is made."""
+"""Certificates are backdated by this much, to allow for clock skew between hosts."""
 
 RENEWAL_PART = 0.5
-"""Of its life a certificate has this part left when it is time for a new one."""
+"""A certificate is due for renewal when less than this fraction of its lifetime remains."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -287,7 +287,7 @@ class Authority:
         return step
 
     def _trusted(self) -> bytes:
-        """Give the authorities that nodes are to trust now."""
+        """Return the PEM certificates of the CAs that nodes must trust now."""
         others = (self.folder / NEXT_FILE, self.folder / FORMER_FILE)
         kept = [path.read_bytes() for path in others if path.exists()]
         return b"".join([self._certificate.public_bytes(serialization.Encoding.PEM), *kept])
@@ -306,7 +306,7 @@ class Authority:
 
 @contextlib.contextmanager
 def _alone_in(folder: Path) -> Iterator[None]:
-    """Keep others from reading or changing the authority meanwhile."""
+    """Hold an exclusive lock on the CA directory."""
     lock = os.open(folder, os.O_RDONLY)
     try:
         fcntl.flock(lock, fcntl.LOCK_EX)
@@ -316,20 +316,14 @@ def _alone_in(folder: Path) -> Iterator[None]:
 
 
 def _step_begun(folder: Path) -> str:
-    """Give the step to a new authority that was begun and not ended; empty if there is none.
-
-    Raises
-    ------
-    CredentialsError
-        If the file that names it names none.
-    """
+    """Return the interrupted rotation step, or ""; raise `CredentialsError` if the step file is invalid."""
     path = folder / STEP_FILE
     if path.exists():
         step = path.read_text("utf-8", errors="replace").strip()
         if step not in (ANNOUNCED, REPLACED, FINISHED):
             raise CredentialsError(str(path), f"{step!r:.40} is not a CA rotation step; remove this file")
         return step
-    # Versions that wrote no step down were interrupted in the middle of this one.
+    # Earlier versions wrote no step file, so detect their interrupted replacement from the other files.
     has_next_key = (folder / NEXT_KEY_FILE).exists()
     has_former = (folder / FORMER_FILE).exists()
     return REPLACED if (folder / NEXT_FILE).exists() and (has_former or not has_next_key) else ""
@@ -342,7 +336,7 @@ def _step_due(folder: Path) -> str:
 
 
 def _holds_next(folder: Path) -> bool:
-    """Say whether the next authority is there, with its key."""
+    """Return whether the next CA exists with a matching key."""
     try:
         key = _read_key(folder / NEXT_KEY_FILE)
         return _are_pair(key, x509.load_pem_x509_certificate((folder / NEXT_FILE).read_bytes()))
@@ -351,11 +345,11 @@ def _holds_next(folder: Path) -> bool:
 
 
 def _replace_authority(folder: Path) -> None:
-    """Put the next authority in the place of the present one, or go on with that."""
+    """Replace the current CA with the next one, or resume doing so."""
     following, following_key = folder / NEXT_FILE, folder / NEXT_KEY_FILE
     try:
         if following.exists():
-            # Its certificate comes last: as long as it is here, the one in its place is the former.
+            # The next certificate is moved last, so while it exists, `AUTHORITY_FILE` is still the old CA.
             write_private(folder / FORMER_FILE, (folder / AUTHORITY_FILE).read_bytes())
             if following_key.exists():
                 following_key.replace(folder / AUTHORITY_KEY_FILE)
@@ -418,7 +412,7 @@ def write_private(path: Path, data: bytes) -> None:
     CredentialsError
         If the file cannot be written.
     """
-    # Two threads may write the same file: the last one stays, whole.
+    # A unique temporary name lets two threads write the same file; the last rename wins.
     draft = path.with_name(f".{path.name}.{os.getpid()}.{os.urandom(4).hex()}")
     try:
         descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, stat.S_IRUSR | stat.S_IWUSR)
@@ -438,7 +432,7 @@ def write_private(path: Path, data: bytes) -> None:
 def _write_authority(path: Path, key_path: Path, cluster: str, lifetime: datetime.timedelta) -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     now = datetime.datetime.now(datetime.UTC)
-    # One that follows another must not be taken for it.
+    # A random name distinguishes the CA from its predecessors.
     common = f"authority {os.urandom(8).hex()} of {cluster}"[:64]
     name = x509.Name(
         [
@@ -457,7 +451,7 @@ def _write_authority(path: Path, key_path: Path, cluster: str, lifetime: datetim
         )
         .sign(key, hashes.SHA256())
     )
-    # The key first: an authority without one is no authority, a key without one is only a file.
+    # Write the key first, so that an interruption never leaves a certificate without its key.
     write_private(key_path, _pem_of_key(key))
     write_private(path, certificate.public_bytes(serialization.Encoding.PEM))
 

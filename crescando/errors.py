@@ -33,7 +33,7 @@ class ClosedError(CrescandoError):
 
 
 _SHOWN_MAX = 4_000
-"""Characters of a message; statements that are quoted in one may have a hundred times as many."""
+"""Maximum length of an error message, which may quote a very long statement."""
 
 
 class StatementError(CrescandoError):
@@ -44,7 +44,7 @@ class StatementError(CrescandoError):
 
 
 def _shown(text: str) -> str:
-    """Leave out the middle of a long text."""
+    """Omit the middle of a long message."""
     if len(text) <= _SHOWN_MAX:
         return text
     return f"{text[: _SHOWN_MAX // 2]} … {text[-_SHOWN_MAX // 2 :]}"

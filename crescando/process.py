@@ -1,9 +1,8 @@
-"""How every process core meets its driver: inputs in, one `Output` a turn out.
+"""The interface between a process core and its driver (`runtime/pump.py`).
 
-A core is a state machine over batches. A driver calls ``on_*`` for each input
-of a turn and then ``flush`` once; the record that `flush` gives is all that the
-driver may act on, in the order of its fields. The same core runs embedded,
-over a network and in the simulator.
+A core is a state machine without I/O, so it runs unchanged embedded, on a network node and in the simulator.
+In each *turn*, the driver calls ``on_*`` for every input, calls ``flush`` once, and carries out the `Output`
+that it returns.
 """
 
 from __future__ import annotations
@@ -18,28 +17,27 @@ from crescando.types import ProcessId
 
 
 class Output(msgspec.Struct, kw_only=True, eq=False):
-    """What a driver must do after one turn; the fields are in the order of carrying out.
+    """The actions that a driver must carry out after a turn, in the order of the fields.
 
     Attributes
     ----------
     reset : list of ProcessId
-        Sessions to end: the peer broke the protocol or must start afresh.
+        Connections to close, because the peer broke the protocol or must start afresh.
     connect : list of ProcessId
-        Peers with which a session is wanted; asking twice is harmless.
+        Peers to connect to. Repeating a request is harmless.
     send : list of (ProcessId, message)
-        Messages in order. One to a peer without a session is dropped: the
-        core states its watermarks anew when the session is back.
+        Messages in order. Those to a disconnected peer are dropped; the core resynchronises on reconnection.
     execute : Any or None
-        Slow work for the driver's worker; its completion returns as an input.
+        Slow work for the driver's worker thread. Its result returns through `on_executed`.
     background : Any or None
         Like `execute`, but the two may run at the same time.
     wake_at_s : float or None
-        When to call again if nothing arrives before.
+        When to run another turn if no input arrives before.
     stop : str
-        Not empty: the process must stop, and why.
+        If not empty, the reason why the process must stop.
     """
 
-    # Every turn of every process makes one: a dataclass takes many times as long.
+    # A Struct, because every turn creates one and a dataclass is several times slower.
     reset: list[ProcessId] = []
     connect: list[ProcessId] = []
     send: list[tuple[ProcessId, Any]] = []
@@ -50,44 +48,44 @@ class Output(msgspec.Struct, kw_only=True, eq=False):
 
 
 class ProcessCore(Protocol):
-    """What a driver can tell a process. Times are monotonic seconds."""
+    """The methods that a driver calls on a core. Times are monotonic seconds."""
 
     @property
     def me(self) -> ProcessId:
-        """Who this process is."""
+        """The identity of this process."""
         ...
 
     def on_start(self, now_s: float) -> None:
-        """Begin; called once, before anything else."""
+        """Start the process. Called once, before any other input."""
         ...
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session with `peer` has begun."""
+        """Handle a new connection to `peer`."""
         ...
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that the session with `peer` has ended; told once a session."""
+        """Handle the end of the connection to `peer`. Called once per connection."""
         ...
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that no session with `peer` can be had now."""
+        """Handle a failed attempt to connect to `peer`."""
         ...
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take one message of the session with `peer`."""
+        """Handle one message from `peer`."""
         ...
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Take the completion of `Output.execute` or `Output.background`."""
+        """Handle the result of `Output.execute` or `Output.background`."""
         ...
 
     def flush(self, now_s: float) -> Output:
-        """End the turn: give everything to be done, and time's own consequences."""
+        """End the turn: handle expired timers and return all pending actions."""
         ...
 
 
 def earliest(*times_s: float | None) -> float | None:
-    """Give the first of some wake-up times, None standing for never."""
+    """Return the earliest of some times, where None means never."""
     first: float | None = None
     for time_s in times_s:
         if time_s is not None and (first is None or time_s < first):
@@ -96,26 +94,26 @@ def earliest(*times_s: float | None) -> float | None:
 
 
 class Handle(Protocol):
-    """Something scheduled that can be called off."""
+    """A scheduled callback."""
 
     def cancel(self) -> None:
-        """Call it off."""
+        """Prevent the callback from running."""
         ...
 
 
 class Scheduler(Protocol):
-    """A clock, and callbacks on it, all in one thread of control."""
+    """A clock and callbacks, all in one thread."""
 
     def now_s(self) -> float:
-        """Give monotonic seconds."""
+        """Return the monotonic time in seconds."""
         ...
 
     def call_soon(self, callback: Callable[[], None]) -> object:
-        """Call back after what is due now."""
+        """Run a callback after those that are already due."""
         ...
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
-        """Call back at a time."""
+        """Run a callback at a monotonic time."""
         ...
 
 

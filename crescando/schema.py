@@ -54,7 +54,7 @@ class DataType(Enum):
     TIMESTAMP_NTZ = "timestamp_ntz"
     """A date and time without a time zone: microseconds since 1970-01-01T00:00:00, stored as int64."""
 
-    # Each is one object, and equal to nothing else; an enumeration's own hash is one of its name, in Python.
+    # Members are singletons, so hash by identity; Enum's own hash is Python code and slower.
     __hash__ = object.__hash__
 
     @property
@@ -124,7 +124,7 @@ _INTEGERS = frozenset({DataType.INT8, DataType.INT16, DataType.INT32, DataType.I
 
 
 def _make_decimal(precision: int, scale: int) -> DataType:
-    """Make one member of the family, which whoever looks a type up by its name will find."""
+    """Create a decimal member and register it for lookup by value."""
     made = object.__new__(DataType)
     made._name_, made._value_ = f"DECIMAL_{precision}_{scale}", f"decimal({precision},{scale})"
     DataType._value2member_map_[made._value_] = made

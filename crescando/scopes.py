@@ -1,7 +1,7 @@
-"""Arithmetic of ring ranges.
+"""Set operations on key ranges.
 
-Rules of the file: ranges are closed, and those of one argument or result are disjoint and
-ascending; only `merged` takes any.
+Ranges are closed intervals. Within an argument or result they are disjoint and ascending, except in the
+argument of `merged`.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from crescando.types import KeyRange, Scope
 
 
 def subtract(ranges: Sequence[KeyRange], scope: Scope) -> list[KeyRange]:
-    """Take a scope off some ranges."""
+    """Return the parts of `ranges` outside `scope`."""
     left = list(ranges)
     for low, high in scope:
         if not left:
@@ -32,7 +32,7 @@ def subtract(ranges: Sequence[KeyRange], scope: Scope) -> list[KeyRange]:
 
 
 def merged(ranges: Iterable[KeyRange]) -> Scope:
-    """Give some ranges, which may overlap, as the fewest that hold the same positions."""
+    """Return the union of arbitrary ranges as the fewest disjoint ones."""
     found: list[KeyRange] = []
     for low, high in sorted(ranges):
         if found and low <= found[-1].high + 1:
@@ -43,7 +43,7 @@ def merged(ranges: Iterable[KeyRange]) -> Scope:
 
 
 def common(ranges: Sequence[KeyRange], scope: Sequence[KeyRange]) -> list[KeyRange]:
-    """Give the positions that lie in both."""
+    """Return the intersection of `ranges` and `scope`."""
     return [
         KeyRange(max(a.low, b.low), min(a.high, b.high))
         for a in ranges
@@ -53,12 +53,12 @@ def common(ranges: Sequence[KeyRange], scope: Sequence[KeyRange]) -> list[KeyRan
 
 
 def covers(scope: Sequence[KeyRange], ranges: Sequence[KeyRange]) -> bool:
-    """Say whether all positions of some ranges lie in a scope."""
+    """Return whether `ranges` lie entirely within `scope`."""
     return not subtract(ranges, tuple(scope))
 
 
 def cut(ranges: Sequence[KeyRange], borders: Sequence[int]) -> Scope:
-    """Cut ranges in two wherever one of some positions, ascending, would not be the first of its range."""
+    """Split ranges so that each of the ascending `borders` that lies in one starts a range."""
     pieces: list[KeyRange] = []
     for low, high in ranges:
         for border in borders[bisect_right(borders, low) : bisect_right(borders, high)]:

@@ -99,7 +99,7 @@ class ClusterSpec:
     storages : int
         Number of storage processes on the ring at start-up.
     supers : int
-        Number of supers, the processes that detect failures and start repairs.
+        Number of supervisors, the processes that detect failures and start repairs.
     replication : int
         Number of replicas of each row, stored on successive processes of the ring. Must not exceed
         ``storages``.

@@ -23,7 +23,7 @@ MESSAGES_PER_INSTANCE_MAX = 1 << INDEX_BITS
 """The maximum number of messages per consensus instance; beyond it, positions would collide."""
 
 NO_POSITION = Position(-1)
-"""Below every position; what a process has delivered before its first message."""
+"""Precedes every position; the position of a process before its first delivery."""
 
 RING_MAX = (1 << 64) - 1
 """The highest ring position; the ring is all of ``uint64``."""

@@ -62,12 +62,12 @@ from crescando.routing.headroom import ReportHeadroom
 from crescando.types import ProcessId
 
 ASKED = (ChangeRouters, Recover, Retire)
-"""What only administrators ask of a process."""
+"""Out-of-band requests that need the administrator's right."""
 
 FREE = (
     Join,
     Leave,
-    # Tables, and what is read and loaded of them.
+    # Schema changes, loads, pins and feeds.
     CreateTable,
     DropTable,
     AddColumn,
@@ -82,7 +82,7 @@ FREE = (
     AbortLoad,
     Pin,
     Follow,
-    # No client may order these whatever its right: the order says who may.
+    # The Config itself refuses these from any client, so the right is irrelevant.
     Expel,
     ExpireLoad,
     HaveLoad,
@@ -93,18 +93,11 @@ FREE = (
     Trust,
     Votes,
 )
-"""What is ordered without the right; all other configuration messages take it."""
+"""Configuration messages that do not need the administrator's right; all others do."""
 
 
 def without_right(message: Any, denial: str) -> Any:
-    """Give what a message becomes that comes from a client without the right to administer.
-
-    Parameters
-    ----------
-    message : wire message
-    denial : str
-        Why it has none.
-    """
+    """Return a non-administrator's message, marked with the reason `denial` wherever it needs the right."""
     if isinstance(message, ASKED):
         return msgspec.structs.replace(message, denial=denial)
     if isinstance(message, Route) and message.submission.has_config:
@@ -113,9 +106,9 @@ def without_right(message: Any, denial: str) -> Any:
 
 
 def _without_orders(batch: Submission, denial: str) -> Submission:
-    """Put the denial in the place of orders that take the right."""
+    """Replace the configuration messages that need the right with `Denied`."""
     if fault_of(batch):
-        # Its payloads cannot be told apart; the router refuses all of it.
+        # The submission is malformed, so the router refuses all of it.
         return batch
     kinds = batch.kind.tolist()
     payloads = [batch.payload_of(index) for index in range(len(batch))]

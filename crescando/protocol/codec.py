@@ -1,8 +1,8 @@
 """The wire codec, built for each cluster from the messages that its components declare.
 
-It is a closed union of typed structs: undeclared and malformed messages are refused as a whole. Arrays
-travel as an extension with their dtype, and nothing that could carry code does. The module's `encode`,
-`decode` and `decoder_for` are those of a cluster with the built-in components.
+It is a closed union of typed structs: undeclared and malformed messages are refused as a whole. Arrays are
+sent as MessagePack extensions, and nothing that could carry code is decoded. The module's `encode`, `decode`
+and `decoder_for` are those of a cluster with the built-in components.
 """
 
 from __future__ import annotations
@@ -25,14 +25,14 @@ from crescando.registry import Plugin
 from crescando.types import ProcessId
 
 _DTYPES = tuple(map(np.dtype, ("|b1", "|i1", "|u1", "<i2", "<i4", "<i8", "<u2", "<u4", "<u8", "<f4", "<f8")))
-"""What an array may hold; its extension code is the place here, from 1."""
+"""The permitted array types. An array's extension code is its type's index here, counted from 1."""
 
 _CODES = {dtype: code for code, dtype in enumerate(_DTYPES, 1)}
 _Ext = msgspec.msgpack.Ext
 
 
 _TEXTS = 64
-"""The extension code of a list of texts."""
+"""The extension code of a `StringArray`."""
 
 
 def _encode_array(value: Any) -> Any:
@@ -41,7 +41,7 @@ def _encode_array(value: Any) -> Any:
     code = _CODES.get(value.dtype) if isinstance(value, np.ndarray) and value.ndim == 1 else None
     if code is None:
         raise TypeError(f"cannot serialise a value of type {type(value).__qualname__}")
-    # The encoder copies from the array itself.
+    # The encoder copies directly from the array's buffer.
     return _Ext(code, value.data if value.flags.c_contiguous else value.tobytes())
 
 
@@ -50,12 +50,12 @@ def _decode_array(code: int, data: memoryview) -> Any:
         return Texts.from_wire(bytes(data))
     if not 0 < code <= len(_DTYPES):
         raise ValueError("malformed array")
-    # A copy, since a column that begins anywhere in a message is not aligned, and would pin it.
+    # Copy, because a view could be misaligned and would keep the whole message alive.
     return np.frombuffer(bytes(data), _DTYPES[code - 1])
 
 
 FAULT_CHARACTERS_MAX = 200
-"""Of what is said about a message that is none."""
+"""Maximum length of the decoder's message that an error quotes."""
 
 _ENCODER = msgspec.msgpack.Encoder(enc_hook=_encode_array)
 
@@ -101,32 +101,17 @@ class WireCodec:
         return _ENCODER.encode(message if pack is None else pack(message))
 
     def decode(self, data: bytes | memoryview) -> Any:
-        """Decode a message from any sender; the result holds no reference to `data`.
-
-        Raises
-        ------
-        RemoteProtocolError
-            If the bytes are no message.
+        """Decode a message from any sender, or raise `RemoteProtocolError`. The result does not refer to
+        `data`.
         """
         return _decode(self._decoder, data)
 
     def decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str = "") -> Decode | None:
-        """Return the decoder for messages from one process to another.
+        """Return the decoder for messages from one process to another, or None if their roles exchange none.
 
-        A message that the sender's role may not send there is refused before it is
-        built, and so is one that names another process as its sender.
-
-        Parameters
-        ----------
-        sender, receiver : ProcessId
-        denial : str
-            Why the sender may not administer the cluster; empty if it may. Whatever takes that right
-            goes on with it (`crescando.protocol.authorization`).
-
-        Returns
-        -------
-        callable or None
-            None if the two have nothing to say to one another.
+        The decoder refuses a message that the sender's role may not send, or that names another process as
+        its sender. `denial` is the reason why the sender may not administer the cluster, or empty if it may;
+        see `crescando.protocol.authorization`.
         """
         decoder = self._decoders.get((sender.role, receiver.role))
         if decoder is None:
@@ -176,7 +161,7 @@ WireMessage = reduce(or_, [each.message for each in DEFAULT])
 
 
 def encode_any(value: Any) -> bytes:
-    """Give the bytes of any value made of message parts, to compare or digest it."""
+    """Encode any value that consists of message parts, for comparison or hashing."""
     return _ENCODER.encode(value)
 
 
@@ -187,12 +172,12 @@ def _decode(decoder: _Decoder, data: bytes | memoryview) -> Any:
         unpack = unpackers.get(type(message))
         return message if unpack is None else unpack(message)
     except (msgspec.MsgspecError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        # What stands in a message may be long, and may be a row's: the error says what it is not.
+        # Truncate, because the decoder may quote long content, including row values.
         raise RemoteProtocolError(f"malformed message: {str(error)[:FAULT_CHARACTERS_MAX]}") from None
 
 
 def _tag_of(data: bytes | memoryview) -> str:
-    """Give the tag of what may be a message: the short text behind the head of an array."""
+    """Return the tag of an undecodable message: the MessagePack fixstr after the array header, or ""."""
     head = bytes(data[:40])
     at = {0xDC: 3, 0xDD: 5}.get(head[0], 1) if head else 0
     n_bytes = head[at] & 0x1F if at < len(head) and head[at] >> 5 == 0b101 else 0

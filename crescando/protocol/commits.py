@@ -15,7 +15,7 @@ from crescando.engine.expressions.row_hash import WORD
 from crescando.types import Scope
 
 CERTIFIED = -2
-"""In place of a shape's number: the parameters of the call are a `Certificate`."""
+"""Replaces the shape index of a call whose parameters are a `CommitCertificate`."""
 
 CONFLICT = "conflict"
 """The `Failed.kind` of an aborted transaction."""

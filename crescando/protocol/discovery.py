@@ -1,9 +1,8 @@
-"""What a node says of itself: which process it runs, how that stands, and where the others are.
+"""Messages and cores by which nodes report their status and the addresses of the others.
 
-Every node answers at the address of its process, beside it and outside the
-order, so that whoever knows one address finds the rest, and an operator hears
-from a node whose process has stopped. Nothing that anybody decides follows from
-such an answer: it is a look, and old when it arrives.
+Every node answers out of band at its process's address, even after that process has stopped, so any one
+address leads to the whole cluster. A status reply is informational and may be stale on arrival. Router
+changes, start-up and recovery use the same connections.
 """
 
 from __future__ import annotations
@@ -19,20 +18,20 @@ from crescando.registry import Plugin
 from crescando.types import Number, ProcessId
 
 NODE = "node"
-"""The role of those who answer."""
+"""The role under which a node answers these requests."""
 
 
 def node_of(process: str) -> ProcessId:
-    """Name the node that looks after a process of a name, in whichever life."""
+    """Return the id of the node that hosts the named process, in any incarnation."""
     return ProcessId(NODE, process)
 
 
 class Describe(msgspec.Struct, frozen=True, array_like=True, tag="describe"):
-    """Somebody asks a node how its processes stand."""
+    """Requests a node's `NodeStatus`."""
 
 
 class Place(msgspec.Struct, frozen=True, array_like=True):
-    """Where a process listens, whatever its incarnation."""
+    """The address on which a process listens, in any incarnation."""
 
     role: str
     node: str
@@ -41,11 +40,11 @@ class Place(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hosts(msgspec.Struct, frozen=True, array_like=True):
-    """One process of a node, and how it stands.
+    """The status of one process on a node.
 
-    `reason` says why it does not run; `lead` is the router that it believes to
-    lead, and `position` the last one that it has learned or delivered. A router
-    `is_standby` if it waits for a place in the ordering group, which it follows no further.
+    `reason` is why it is not running, `lead` the router that it believes to be the leader, and `position` the
+    last log position that it has learned or delivered. A standby router waits to join the consensus group and
+    does not follow the log.
     """
 
     process: ProcessId
@@ -59,16 +58,30 @@ class Hosts(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
-    """How a node stands.
+    """The reply to `Describe`.
 
-    `routers` are the members of the ordering group as far as the node knows;
-    `config` is the newest configuration that a router of the node has learned,
-    empty without one. `now_s` is the calendar's clock. `request_bytes` is how long one
-    request of a client may be, 0 if the node does not say. `readiness` is why the node is not ready,
-    if it is not; `is_stopping` is set once it has been signalled to stop. `plugins` are its components.
-    `read_refusal` and `change_refusal` are set if consensus lacks read rounds or reconfiguration.
-    `consensus_problem` is a message and a hint from the consensus plug-in. `set_aside` are the paths of
-    stored files that recovery did not use, and `without` the nodes that the cluster started without.
+    Attributes
+    ----------
+    now_s
+        The wall-clock time.
+    routers
+        The consensus group, as far as the node knows.
+    config
+        The newest Config that a router on the node has learned; empty without one.
+    request_bytes
+        The size limit of a client's request; 0 if not reported.
+    readiness
+        Why the node is not ready; empty if it is.
+    is_stopping
+        Whether it has been signalled to stop.
+    read_refusal, change_refusal
+        Set if the consensus plug-in lacks read rounds or reconfiguration.
+    consensus_problem
+        A message and a hint from the consensus plug-in.
+    set_aside
+        The paths of stored files that recovery did not use.
+    without
+        The nodes that the cluster started without.
     """
 
     version: str
@@ -92,20 +105,20 @@ class Described(msgspec.Struct, frozen=True, array_like=True, tag="described"):
 NOBODY_LEADS = "no router leads"
 
 PASSING_FAULTS = frozenset({NOBODY_LEADS, "another change is in flight", "the window is full"})
-"""Reasons not to change the routers that pass by themselves."""
+"""Refusals of a router change that resolve without intervention."""
 
 
 def may_pass(fault: str, add: ProcessId | None) -> bool:
-    """Say whether a reason not to change the routers passes by itself."""
-    # A router that has only just started cannot be reached at once.
+    """Return whether a refused router change may succeed when retried."""
+    # A router that has just started may not be reachable yet.
     return fault in PASSING_FAULTS or (add is not None and fault.endswith("can be reached"))
 
 
 class ChangeRouters(msgspec.Struct, frozen=True, array_like=True, tag="change-routers"):
-    """An administrator wishes that the ordering group grows by a router that stands by, or shrinks by one.
+    """An administrator's request to add a standby router to the consensus group, or to remove a member.
 
-    `denial` says why whoever asks is none; it is filled in where the message arrives
-    (`crescando.protocol.authorization`). A `command` is passed to the consensus plug-in instead.
+    A `command` is passed to the consensus plug-in instead. The receiver's decoder sets `denial` if the sender
+    is not an administrator.
     """
 
     add: ProcessId | None = None
@@ -115,7 +128,7 @@ class ChangeRouters(msgspec.Struct, frozen=True, array_like=True, tag="change-ro
 
 
 class RoutersChanged(msgspec.Struct, frozen=True, array_like=True, tag="routers-changed"):
-    """The change was proposed, if there is no fault; the group agrees on it."""
+    """The reply to `ChangeRouters`. An empty `fault` means that the change was proposed, not yet decided."""
 
     fault: str
 
@@ -179,21 +192,18 @@ Question = Describe | ChangeRouters | AskStartup | ReadFile | Recover
 Reply = Described | RoutersChanged | Startup | FileContent | Recovering
 
 Told = Callable[[Any], None]
-"""Called with what a node replied, or None if it cannot be asked now."""
+"""Receives a node's reply, or None if the node is unreachable."""
 
 Change = Callable[[ChangeRouters], str]
-"""Proposes a change of the routers; says why it cannot be, if it cannot."""
+"""Proposes a router change; returns why it was refused, or ""."""
 
 
 _DESCRIBE = Describe()
 
 
 class Asker:
-    """Asks nodes, each as often as somebody wants to know; replies come in the order of the questions.
-
-    Parameters
-    ----------
-    me : ProcessId
+    """A core that sends requests to nodes and passes each reply to a callback. Replies arrive in request
+    order.
     """
 
     def __init__(self, me: ProcessId) -> None:
@@ -203,7 +213,7 @@ class Asker:
         self._out = Output()
 
     def ask(self, node: ProcessId, told: Told, question: Question = _DESCRIBE) -> None:
-        """Ask a node; `told` is called once, with None if there is no session, or it ended."""
+        """Send a request. `on_reply` is called once, with None if the connection fails or is lost."""
         self._waiting.setdefault(node, deque()).append((question, told))
         if node in self._open:
             self._out.send.append((node, question))
@@ -211,34 +221,33 @@ class Asker:
             self._out.connect.append(node)
 
     def on_start(self, now_s: float) -> None:
-        """Nobody is asked yet."""
+        """Do nothing; connections are opened on demand."""
 
     def on_connected(self, peer: ProcessId, now_s: float) -> None:
-        """Ask what waited for the session."""
+        """Send the requests that waited for the connection."""
         self._open.add(peer)
         self._out.send += [(peer, question) for question, _ in self._waiting.get(peer, ())]
 
     def on_disconnected(self, peer: ProcessId, now_s: float) -> None:
-        """Tell those who wait that no answer comes."""
+        """Fail the pending requests to the peer."""
         self._open.discard(peer)
         self._tell_none(peer)
 
     def on_refused(self, peer: ProcessId, now_s: float) -> None:
-        """Tell those who wait that no answer comes."""
+        """Fail the pending requests to the peer."""
         self._tell_none(peer)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Nothing is executed."""
+        """Do nothing; this core has no slow work."""
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Pass an answer on."""
+        """Pass a reply to the callback of the oldest pending request."""
         waiting = self._waiting.get(peer)
         if isinstance(message, Reply) and waiting:
             _, told = waiting.popleft()
             told(message)
 
     def flush(self, now_s: float) -> Output:
-        """Send what is to be sent."""
         out, self._out = self._out, Output()
         return out
 
@@ -248,15 +257,9 @@ class Asker:
 
 
 class Describer(Asker):
-    """The process of a node that answers for it, and asks others.
+    """The core that answers requests to a node. It can also query other nodes.
 
-    Parameters
-    ----------
-    me : ProcessId
-    describe : callable
-        Gives what is to be said now.
-    change : callable
-        Proposes a change of the routers.
+    `describe` returns the node's current status, and `change` proposes a router change.
     """
 
     def __init__(self, me: ProcessId, describe: Callable[[], Described], change: Change) -> None:
@@ -267,7 +270,7 @@ class Describer(Asker):
         self.on_recover: Callable[[Recover], Recovering] | None = None
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Answer, or pass an answer on."""
+        """Answer a request, or pass on a reply."""
         match message:
             case Describe():
                 self._out.send.append((peer, self._describe()))

@@ -1,7 +1,7 @@
 """Messages of change feeds.
 
-A `Follow` message in the log makes every storage process keep a table's changes. A `Cut` is an ordered read
-of the changes up to its own position; its rows are `engine.changes.Events`.
+A `Follow` message in the log makes every storage process keep a table's changes. A `FeedCut` is an ordered
+read of the changes up to its own position; `engine.changes` defines its rows.
 """
 
 from __future__ import annotations
@@ -9,7 +9,7 @@ from __future__ import annotations
 import msgspec
 
 CUT = -3
-"""In place of a shape's number: the parameters of the call are a `Cut`."""
+"""Replaces the shape index of a call whose parameters are a `FeedCut`."""
 
 
 class Cut(msgspec.Struct, frozen=True, array_like=True):

@@ -1,7 +1,7 @@
-"""Messages of atomic loads: what a chunk's order says, and how its bytes go beside it.
+"""Messages of bulk loads.
 
-The bytes of a chunk go to every owner before the chunk is ordered; the order names them by their
-digest. Who lacks them when the order comes asks those who have them.
+A client sends a chunk's bytes to every replica out of band, then logs an entry that identifies them by
+digest. A replica that lacks the bytes when the entry is delivered fetches them from a process that has them.
 """
 
 from __future__ import annotations
@@ -13,28 +13,20 @@ from crescando.protocol.requests import DIGEST_BYTES
 from crescando.types import LoadId, ProcessId, Scope
 
 CHUNK_BYTES_MAX = 16 << 20
-"""More bytes than this are no chunk."""
+"""Maximum size of a chunk."""
 
 HOLDERS_MAX = 64
-"""Processes that an order names."""
+"""Maximum number of `holders` in a chunk's log entry."""
 
 RESTORE_JOB = "crescando restore"
 """The prefix of the job names with which backups are restored."""
 
 
 class ChunkOrder(msgspec.Struct, frozen=True, array_like=True, tag="chunk"):
-    """What is ordered of a chunk.
+    """The log entry of a chunk.
 
-    Attributes
-    ----------
-    load : LoadId
-    partition, attempt, chunk : int
-    n_rows : int
-    digest : bytes
-    ranges : Scope
-        Where its rows lie.
-    holders : tuple of ProcessId
-        Who had its bytes before.
+    `ranges` are the key ranges of its rows, and `holders` the processes that had its bytes before it was
+    logged.
     """
 
     load: LoadId
@@ -51,22 +43,16 @@ _ENCODER = msgspec.msgpack.Encoder()
 _DECODER = msgspec.msgpack.Decoder(ChunkOrder)
 
 ORDERED_CHUNK = -1
-"""In place of a shape's number: the parameters of the call are a chunk's order."""
+"""Replaces the shape index of a call whose parameters are a `ChunkEntry`."""
 
 
 def encode_chunk(order: ChunkOrder) -> bytes:
-    """Give the bytes of a chunk's order."""
+    """Serialise a chunk's log entry."""
     return _ENCODER.encode(order)
 
 
 def decode_chunk(data: bytes) -> ChunkOrder:
-    """Give what `encode_chunk` wrote.
-
-    Raises
-    ------
-    ValueError
-        If `data` is none, or no honest client sends it.
-    """
+    """Decode a chunk's log entry; raise `ValueError` if it is malformed or out of bounds."""
     order = _DECODER.decode(data)
     is_attempt = 0 <= order.partition <= PARTITION_MAX and 0 <= order.attempt <= ATTEMPT_MAX
     is_chunk = 0 <= order.chunk <= NUMBER_MAX and 0 <= order.n_rows <= NUMBER_MAX
@@ -78,47 +64,41 @@ def decode_chunk(data: bytes) -> ChunkOrder:
 
 
 class Bring(msgspec.Struct, frozen=True, array_like=True, tag="bring"):
-    """The bytes of a chunk."""
+    """The bytes of a chunk, sent by a client or another storage process."""
 
     digest: bytes
     payload: bytes
 
     @property
     def n_bytes(self) -> int:
-        """What they take."""
+        """The size of the payload."""
         return len(self.payload)
 
 
 class Brought(msgspec.Struct, frozen=True, array_like=True, tag="brought"):
-    """The bytes are here; or, with a refusal, there is no room for them now."""
+    """Acknowledges `ChunkData`. A non-empty `refusal` means that the receiver has no room for it now."""
 
     digest: bytes
     refusal: str = ""
 
 
 class Lack(msgspec.Struct, frozen=True, array_like=True, tag="lack"):
-    """A storage process lacks the bytes of a chunk that is ordered."""
+    """Requests the bytes of a logged chunk that a storage process lacks."""
 
     digest: bytes
 
 
 class Unknown(msgspec.Struct, frozen=True, array_like=True, tag="unknown-bytes"):
-    """Whoever was asked for bytes does not have them."""
+    """The reply to `FetchChunk` from a process that does not have the bytes."""
 
     digest: bytes
 
 
 class AskStaged(msgspec.Struct, frozen=True, array_like=True, tag="ask-staged"):
-    """A client asks whether what counts of a load is here, bytes and all.
+    """Asks whether a storage process has the bytes of all chunks that a load will commit.
 
-    Attributes
-    ----------
-    request : int
-    load : LoadId
-    upto : int
-        The position of the last chunk that counts.
-    attempts : tuple of (int, int)
-        Partition and attempt of all that counts.
+    `attempts` are the (partition, attempt) pairs to commit, and `upto` is the log position of their last
+    chunk.
     """
 
     request: int
@@ -128,15 +108,10 @@ class AskStaged(msgspec.Struct, frozen=True, array_like=True, tag="ask-staged"):
 
 
 class StagedTold(msgspec.Struct, frozen=True, array_like=True, tag="staged-told"):
-    """The answer to `AskStaged`.
+    """The reply to `StagingRequest`.
 
-    Attributes
-    ----------
-    request : int
-    lacking : int
-        Chunks whose bytes are not here yet; -1 if the position is not reached.
-    lost : str
-        What nobody has any more who can be asked; empty if there is none.
+    `n_missing` counts the chunks whose bytes have not arrived; it is -1 until the process has reached `upto`.
+    A non-empty `lost` describes a chunk that no reachable process has.
     """
 
     request: int
@@ -145,16 +120,10 @@ class StagedTold(msgspec.Struct, frozen=True, array_like=True, tag="staged-told"
 
 
 class LateChunk(msgspec.Struct, frozen=True, array_like=True, tag="late-chunk"):
-    """A chunk that belongs to a copy, and came to its sender after the image.
+    """A load chunk in a range transfer, whose bytes reached the sender only after it took the range snapshot.
 
-    Attributes
-    ----------
-    order : ChunkOrder
-    sender : ProcessId
-    number, position : int
-        Of the order.
-    payload : bytes
-        Empty if its load ended before anybody had it.
+    `sender`, `number` and `position` identify the log entry. `payload` is empty if the load ended before the
+    bytes arrived.
     """
 
     order: ChunkOrder
@@ -165,5 +134,5 @@ class LateChunk(msgspec.Struct, frozen=True, array_like=True, tag="late-chunk"):
 
     @property
     def n_bytes(self) -> int:
-        """What it takes in memory, about."""
+        """The approximate size in memory."""
         return len(self.payload) + 256

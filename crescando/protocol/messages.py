@@ -1,7 +1,8 @@
-"""Messages of direct channels: results, inquiries, replica reads and signs of life.
+"""Out-of-band messages between clients, storage processes and supervisors.
 
-Everything that changes data or configuration goes through the order; these do
-not (RB13 §3.2: read results and data shuffling are the exceptions).
+They include inquiries about results, reads that bypass the log, and heartbeats. Everything that changes data
+or configuration goes through the log instead (RB13 §3.2). A reply repeats the `request` number of its
+request.
 """
 
 from __future__ import annotations
@@ -19,42 +20,44 @@ from crescando.routing.happenings import Event
 from crescando.types import KeyRange, Number, ProcessId, Scope
 
 Numbers = Annotated[tuple[Number, ...], msgspec.Meta(max_length=1 << 20)]
-"""Of many more operations than credit lets a client have on their way."""
+"""Operation numbers. The limit is far above what flow control lets a client have in flight."""
 
 ColumnIds = Annotated[tuple[int, ...], msgspec.Meta(max_length=1 << 16)]
 
 
 class Attach(msgspec.Struct, frozen=True, array_like=True, tag="attach"):
-    """A client begins a session with a storage process, to which results are sent."""
+    """A client's first message on a connection to a storage process, which then sends it results."""
 
 
 class Answered(msgspec.Struct, frozen=True, array_like=True, tag="answered"):
-    """The client has every outcome up to a number; records of them may be forgotten."""
+    """The client has the outcomes of all operations up to a number, so the outcome cache may drop them."""
 
     upto: Number
 
 
 class Forget(msgspec.Struct, frozen=True, array_like=True, tag="forget"):
-    """Nobody waits any more for the answers of some reads; they need not be executed."""
+    """The client no longer waits for these reads, so they need not be executed."""
 
     numbers: Numbers
 
 
 class Taken(msgspec.Struct, frozen=True, array_like=True, tag="taken"):
-    """The client has taken pieces of long answers (see `roles.storage.outbox`); as many more may come."""
+    """The client has consumed pages of long results, so that as many more may be sent; see
+    `roles.storage.outbox`.
+    """
 
     pieces: int
 
 
 class Inquire(msgspec.Struct, frozen=True, array_like=True, tag="inquire"):
-    """The client lacks outcomes and asks an owner for what it knows of them."""
+    """Asks a replica about operations whose outcomes the client lacks."""
 
     inquiry: int
     numbers: Numbers
 
 
 class Queued(msgspec.Struct, frozen=True, array_like=True):
-    """An operation that is delivered here and not executed yet."""
+    """An operation that has been delivered to a replica but not yet executed."""
 
     number: int
     scope: Scope
@@ -62,11 +65,10 @@ class Queued(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Inquired(msgspec.Struct, frozen=True, array_like=True, tag="inquired"):
-    """What an owner knows: the rest it has answered before, or never had.
+    """The reply to `Inquire`. Operations that it omits were answered earlier or never delivered here.
 
-    `queued` writes will be reported for every owned range, whatever their
-    scope; `queued` reads will be answered for their scope. `failed` are writes
-    that were refused here as everywhere.
+    A `queued` write will be reported for every owned range, whatever its scope, and a `queued` read for its
+    scope. `failed` lists writes that every replica refused.
     """
 
     inquiry: int
@@ -76,9 +78,8 @@ class Inquired(msgspec.Struct, frozen=True, array_like=True, tag="inquired"):
 
 
 class ReadReplica(msgspec.Struct, frozen=True, array_like=True, tag="read-replica"):
-    """Ask exactly this replica for its rows of a range, as executed so far.
-
-    Answered as `Results` in which the read's number is ``-request``.
+    """Requests one replica's current rows of a key range. The reply is `Results` with the number
+    ``-request``.
     """
 
     request: Number
@@ -88,18 +89,16 @@ class ReadReplica(msgspec.Struct, frozen=True, array_like=True, tag="read-replic
 
 
 class ReadBasic(msgspec.Struct, frozen=True, array_like=True, tag="read-basic"):
-    """Basic reads of a client for one storage process, each with the scope for which it is to answer.
-
-    `reads` are numbered as attempts of snapshot reads are, in the same series;
-    the positions in it mean nothing.
+    """A client's basic reads for one storage process, each with the scope to answer.
 
     Attributes
     ----------
     reads : Delivery
+        Numbered in the client's out-of-band sequence. Its log positions are unused.
     seen : int
-        The highest position that the session was told: nothing older may be shown.
-    laid : int
-        The position of the configuration by which the client chose this process.
+        The highest log position that the session has observed. The results must not be older.
+    config_position : int
+        The position of the Config by which the client chose this process.
     """
 
     reads: Delivery
@@ -108,17 +107,14 @@ class ReadBasic(msgspec.Struct, frozen=True, array_like=True, tag="read-basic"):
 
 
 class BasicRefused(msgspec.Struct, frozen=True, array_like=True, tag="basic-refused"):
-    """Attempts of basic reads that this storage process will not answer; another one may.
+    """Basic reads that this storage process will not answer, although another may.
 
     Attributes
     ----------
-    numbers : tuple of int
-    reason : str
     is_busy : bool
-        Whether it has too much to do, or is behind: others are asked for a while.
-    position : int
-    layout : bytes
-        The configuration after that position if the client's names another owner, else empty.
+        Whether the process is overloaded or lagging, so that the client should avoid it for a while.
+    config : bytes
+        The Config after `position` if the client's is out of date, otherwise empty.
     """
 
     numbers: tuple[int, ...]
@@ -129,7 +125,7 @@ class BasicRefused(msgspec.Struct, frozen=True, array_like=True, tag="basic-refu
 
 
 class Explain(msgspec.Struct, frozen=True, array_like=True, tag="explain"):
-    """Ask what a storage process would do with an operation, as encoded in `engine.statement.shape`."""
+    """Requests a storage process's plan for an operation, which is encoded by `engine.statement.shape`."""
 
     request: int
     shape: bytes
@@ -137,49 +133,48 @@ class Explain(msgspec.Struct, frozen=True, array_like=True, tag="explain"):
 
 
 class Explains(msgspec.Struct, frozen=True, array_like=True, tag="explains"):
-    """The answer to `Explain`."""
+    """The reply to `Explain`."""
 
     request: int
     explanation: Explanation
 
 
 RANGES_WEIGHED = 1024
-"""Ranges that may be weighed at the end of one cycle; each looks at the rows of an arc."""
+"""Maximum number of ranges measured after one cycle; each inspects the rows of a key range."""
 
 
 class Weigh(msgspec.Struct, frozen=True, array_like=True, tag="weigh"):
-    """Ask a storage process how much it holds of some ranges, as executed so far."""
+    """Asks a storage process for the current size of key ranges."""
 
     request: int
     ranges: Scope
 
 
 class Weighs(msgspec.Struct, frozen=True, array_like=True, tag="weighs"):
-    """The answer to `Weigh`: rows and bytes, range by range; none if too much is asked."""
+    """The reply to `SizeRequest`: (rows, bytes) per range, or empty if too many ranges were requested."""
 
     request: int
     weights: tuple[tuple[int, int], ...]
 
 
 class AskPinned(msgspec.Struct, frozen=True, array_like=True, tag="ask-pinned"):
-    """Ask a storage process about a pinned snapshot; see `roles.storage.bulk.pins`."""
+    """A request about a pinned snapshot; see `roles.storage.bulk.pins`."""
 
     request: int
     question: PinQuestion
 
 
 class PinAnswered(msgspec.Struct, frozen=True, array_like=True, tag="pin-answered"):
-    """The answer to `AskPinned`."""
+    """The reply to `PinRequest`."""
 
     request: int
     answer: PinAnswer
 
 
 class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
-    """Ask a storage process on standby, or a super, to leave the cluster and end.
+    """Asks a standby storage process or a supervisor to leave the cluster and stop.
 
-    `denial` says why whoever asks may not; it is filled in where the message arrives
-    (`crescando.protocol.authorization`).
+    The receiver's decoder sets `denial` if the sender is not an administrator.
     """
 
     request: int
@@ -187,32 +182,31 @@ class Retire(msgspec.Struct, frozen=True, array_like=True, tag="retire"):
 
 
 class Retires(msgspec.Struct, frozen=True, array_like=True, tag="retires"):
-    """Why a process does not leave; one that does is not heard again."""
+    """Refuses `Retire`. A process that leaves sends no reply."""
 
     request: int
     refusal: str
 
 
 class Watch(msgspec.Struct, frozen=True, array_like=True, tag="watch"):
-    """Ask a super what happened behind a position of the order, -1 for everything; see
-    `roles.supervisor.history`."""
+    """Requests a supervisor's events after a log position, or all for -1; see `roles.supervisor.history`."""
 
     request: int
     after: int
 
 
 class Watched(msgspec.Struct, frozen=True, array_like=True, tag="watched"):
-    """The answer to `Watch`, as soon as there is one.
+    """The reply to `Watch`, sent as soon as there is something to report.
 
     Attributes
     ----------
     since : int
-        Of what happened up to here this super knows nothing any more: who asked for what
-        is behind a lower position has missed something, and goes on here.
+        The supervisor has no events up to this position. If `Watch.after` was lower, the client has missed
+        some.
     upto : int
-        Nothing is missing up to here: where to go on.
+        The events are complete up to this position, which the next request passes as `after`.
     events : tuple of Event
-        Ascending.
+        In log order.
     """
 
     request: int
@@ -222,7 +216,7 @@ class Watched(msgspec.Struct, frozen=True, array_like=True, tag="watched"):
 
 
 class Ping(msgspec.Struct, frozen=True, array_like=True, tag="ping"):
-    """A super asks for a sign of life; a client it tells who the supers and storage processes are."""
+    """A heartbeat. A supervisor's ping to a client also lists the supervisors and storage processes."""
 
     sent_s: float
     supers: tuple[ProcessId, ...] = ()
@@ -230,19 +224,19 @@ class Ping(msgspec.Struct, frozen=True, array_like=True, tag="ping"):
 
 
 class Pong(msgspec.Struct, frozen=True, array_like=True, tag="pong"):
-    """A sign of life; echoes the time of the ping."""
+    """The reply to `Ping`, whose time it echoes."""
 
     sent_s: float
     is_full: bool = False
-    """Whether a storage process holds more than its watermark allows."""
+    """Whether the storage process is above its memory watermark."""
 
 
 LONG_BYTES = 1 << 20
-"""Results that weigh less are sent at once, unless they are a part of something longer."""
+"""Results up to this size bypass flow control, unless they are pages of a longer result."""
 
 
 def is_long(results: Results) -> bool:
-    """Say whether results are a piece that the client says it has taken."""
+    """Return whether results are subject to flow control, so that the client must reply with `PageCredit`."""
     answers: tuple[Rows | Partials, ...] = (*results.rows, *results.partials)
     n_bytes = 0
     for answer in answers:

@@ -1,8 +1,8 @@
-"""Messages of the sessions between two storage processes, and what clients ask about copies.
+"""Out-of-band messages of range transfers between storage processes (RB13 §6.4), and of their progress
+reports.
 
-A receiver asks for the *parcels* of a copy by their number, each once; so a session that is lost is
-gone on with where it was. What is on its way is bounded by the receiver (RB13 §6.4: data is copied
-over direct channels).
+The receiver requests numbered parts, so a transfer resumes where it stopped after a lost connection. The
+receiver's credit limits the bytes in flight.
 """
 
 from __future__ import annotations
@@ -19,14 +19,16 @@ from crescando.types import ProcessId, Scope
 
 
 class CopyId(NamedTuple):
-    """Which copy of which change of the keyspace."""
+    """Identifies a range transfer: the message that began the ring change, and the transfer's number within
+    it.
+    """
 
     change: MessageId
     number: int
 
 
 class Outcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
-    """What writes of one client did to a range before it was copied."""
+    """The retained outcomes of one client's writes to a range, which move with its rows."""
 
     client: ProcessId
     written: tuple[Written, ...]
@@ -34,12 +36,12 @@ class Outcomes(msgspec.Struct, frozen=True, array_like=True, tag="outcomes"):
 
     @property
     def n_bytes(self) -> int:
-        """What they take in memory, about."""
+        """The approximate size in memory."""
         return sum(each.n_bytes for each in self.written) + 256 * len(self.failed)
 
 
 class FetchParcels(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parcels"):
-    """The receiver of a copy has all parcels before `next`; so many bytes may be on their way to it."""
+    """The receiver has all parts before `next`, and allows `credit` bytes in flight."""
 
     copy: CopyId
     next: int
@@ -47,7 +49,7 @@ class FetchParcels(msgspec.Struct, frozen=True, array_like=True, tag="fetch-parc
 
 
 class CopyHead(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
-    """The sender's first words about a copy in a session: what there is to fetch."""
+    """The sender's first message about a transfer on a connection, with the total to fetch."""
 
     copy: CopyId
     n_parcels: int
@@ -56,7 +58,7 @@ class CopyHead(msgspec.Struct, frozen=True, array_like=True, tag="copy-head"):
 
 
 class Parcel(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
-    """A part of a copy."""
+    """One numbered part of a transfer: write outcomes, rows or a load chunk."""
 
     copy: CopyId
     number: int
@@ -64,43 +66,40 @@ class Parcel(msgspec.Struct, frozen=True, array_like=True, tag="parcel"):
 
     @property
     def n_bytes(self) -> int:
-        """What it takes in memory, about."""
+        """The approximate size in memory."""
         return self.content.n_bytes
 
 
 class CopyUnknown(msgspec.Struct, frozen=True, array_like=True, tag="copy-unknown"):
-    """The process that was asked knows no such copy: it is behind in the order, or ahead; ask again later."""
+    """The process does not know the transfer, being behind or ahead in the log. The receiver retries."""
 
     copy: CopyId
 
 
 class AskCopies(msgspec.Struct, frozen=True, array_like=True, tag="ask-copies"):
-    """A client asks a storage process how the copies that it sends and receives get on."""
+    """A client asks a storage process for the progress of its incoming and outgoing transfers."""
 
     request: int
 
 
 class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
-    """How one copy gets on.
+    """The progress of one range transfer.
 
     Attributes
     ----------
-    copy : CopyId
-    sender, receiver : ProcessId
-    scope : Scope
     stage : str
-        ``queued`` (its sender does not hold the range yet), ``connecting``, ``copying``,
-        ``catching up`` or ``ready``; of a sender ``sending`` instead of the latter three.
+        ``queued`` (the sender does not hold the range yet), ``connecting``, ``copying``, ``catching up`` or
+        ``ready``. A sender reports ``sending`` instead of the last three.
     blocker : str
-        What it waits for; empty if for nothing but its own work.
+        What the transfer is waiting for, if anything.
     n_rows, n_bytes : int
-        What there is to copy; 0 while that is not known.
+        The total to transfer; 0 while unknown.
     rows, bytes : int
-        How much has arrived; of a sender, has been sent.
+        The amount received or, for a sender, sent.
     rows_s : float
-        Rows copied in a second, on average.
+        The average number of rows per second.
     log_bytes : int
-        What is to be executed on it yet.
+        The size of the buffered writes that remain to be replayed.
     """
 
     copy: CopyId
@@ -118,7 +117,7 @@ class CopyProgress(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CopiesTold(msgspec.Struct, frozen=True, array_like=True, tag="copies-told"):
-    """The answer to `AskCopies`."""
+    """The reply to `ProgressRequest`."""
 
     request: int
     incoming: tuple[CopyProgress, ...]

@@ -24,23 +24,23 @@ from crescando.types import KeyRange, Position, ProcessId, Scope
 T = TypeVar("T")
 
 PART_BYTES = 128 << 20
-"""About what a part weighs if nobody says how many there are to be."""
+"""Target size of a part if the user does not specify their number."""
 
 STRIP_BYTES = 1 << 20
-"""About what the rows of a strip weigh, all columns of them."""
+"""Target size of a strip, counting all columns."""
 
 PARTS_MAX = 1 << 16
-"""Into so many parts a table is cut at most."""
+"""Maximum number of parts per table."""
 
 STRIPS_MAX = 1 << 16
-"""Strips of one part: what a reader finds is kept strip by strip. Of the usual weight, they hold 64 GiB."""
+"""Maximum number of strips per part (64 GiB at `STRIP_BYTES`), since a reader keeps state for each."""
 
 LEASE_S_MAX = 86_400.0
-"""How long a pin lasts at most, unless it is renewed."""
+"""Maximum duration of a pin's lease."""
 
 
 class PinId(NamedTuple):
-    """The ordered message by which a snapshot was pinned; unique for ever."""
+    """Identifies a pinned snapshot by the log message that created it. It is never reused."""
 
     client: ProcessId
     number: int
@@ -145,12 +145,10 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
 
     Attributes
     ----------
-    position : int
-    arcs : Scope
-        The arcs that it owned at the position.
-    tables : tuple of TableSchema
+    ranges : Scope
+        The key ranges that it owned at `position`.
     rows, sizes : tuple of tuple of int
-        How many rows each table has, arc by arc, and about how many bytes.
+        Row counts and approximate bytes, by table and then by key range.
     absent : tuple of int
         The ids of the pinned tables that the routing Config stores elsewhere.
     """
@@ -164,21 +162,15 @@ class Holding(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hold(msgspec.Struct, frozen=True, array_like=True, tag="hold"):
-    """What do you hold of it?"""
+    """Asks a storage process for its `PinHolding`."""
 
     pin: PinId
 
 
 class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
-    """Give some rows of a part, from a place on; see `engine.base.PinnedRead`.
+    """Requests the next rows of a part, starting at `strip` and `offset`; see `engine.base.PinnedRead`.
 
-    Attributes
-    ----------
-    pin : PinId
-    shape, parameters : bytes
-        The read, as encoded in `engine.statement.shape`.
-    key_range : KeyRange
-    n_strips, strip, offset : int
+    `shape` and `parameters` are the read, encoded by `engine.statement.shape`.
     """
 
     pin: PinId
@@ -191,30 +183,30 @@ class Fetch(msgspec.Struct, frozen=True, array_like=True, tag="fetch"):
 
 
 class Renew(msgspec.Struct, frozen=True, array_like=True, tag="renew"):
-    """Let the lease last so long from now on."""
+    """Renews a pin's lease for `lease_s` from now."""
 
     pin: PinId
     lease_s: float
 
 
 class Release(msgspec.Struct, frozen=True, array_like=True, tag="release"):
-    """Nobody needs it any more."""
+    """Releases a pin."""
 
     pin: PinId
 
 
 PinQuestion = Hold | Fetch | Renew | Release
-"""What a storage process may be asked about a pinned snapshot."""
+"""The requests that a storage process accepts about a pinned snapshot."""
 
 
 class Kept(msgspec.Struct, frozen=True, array_like=True, tag="kept"):
-    """It is kept."""
+    """Confirms that the process holds the pin."""
 
     holding: Holding
 
 
 class Fetched(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
-    """Some rows, and where to go on; see `engine.base.Strips`."""
+    """The reply to `FetchPinned`: rows, and the strip and offset at which to continue."""
 
     names: tuple[str, ...]
     columns: tuple[Column, ...]
@@ -223,16 +215,15 @@ class Fetched(msgspec.Struct, frozen=True, array_like=True, tag="fetched"):
 
 
 class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
-    """Why there is no other answer.
+    """An error reply to a request about a pin.
 
     Attributes
     ----------
     kind : str
-        ``unknown`` here, ``over``, ``busy`` for the moment; ``read`` for an erroneous row, and
-        ``invalid`` for what no honest client sends.
-    text : str
+        ``unknown`` (to this process), ``over`` (the pin has ended), ``busy`` (retry later), ``read`` (the
+        read failed on a row) or ``invalid`` (a malformed request).
     key : tuple of scalar
-        Of the erroneous row.
+        The key of the row on which the read failed.
     """
 
     kind: str
@@ -241,20 +232,10 @@ class PinFault(msgspec.Struct, frozen=True, array_like=True, tag="fault"):
 
 
 PinAnswer = Kept | Fetched | PinFault
-"""What is answered."""
 
 
 class PinnedArc(NamedTuple):
-    """One arc of the ring at the position of a pinned snapshot.
-
-    Attributes
-    ----------
-    key_range : KeyRange
-    owners : tuple of ProcessId
-        Who holds it.
-    n_rows, n_bytes : tuple of int
-        Of each table; bytes about.
-    """
+    """A key range of a pin, with its replicas, and the rows and approximate bytes of each table."""
 
     key_range: KeyRange
     owners: tuple[ProcessId, ...]
@@ -265,23 +246,17 @@ class PinnedArc(NamedTuple):
 def parts_of(
     ticket: PinTicket, arcs: Sequence[PinnedArc], table: str, n: int | None
 ) -> tuple[PinnedPart, ...]:
-    """Cut a table into parts: at least one for each arc, more where there are more rows.
+    """Divide a pinned table into at least one part per key range, and more where there are more rows.
 
-    Parameters
-    ----------
-    ticket : PinTicket
-    arcs : sequence of PinnedArc
-        Which cover the ring, ascending.
-    table : str
-    n : int or None
-        How many there are to be, if there are no more arcs; by default as many as their size demands.
+    `ranges` must cover the ring in ascending order. The result has `n` parts unless there are more ranges
+    than that. If `n` is None, the parts have about `PART_BYTES`.
 
     Raises
     ------
     UnknownTableError
         If the table is not pinned.
     SpecError
-        If `n` is no number of parts.
+        If `n` is out of range.
     """
     schema = ticket.schema(table)
     if n is not None and (isinstance(n, bool) or not isinstance(n, int) or not 1 <= n <= PARTS_MAX):
@@ -291,7 +266,7 @@ def parts_of(
     parts: list[PinnedPart] = []
     for arc, count in zip(arcs, counts, strict=True):
         for which, (low, high) in enumerate(strips_of(arc.key_range, count)):
-            # Whoever reads all parts asks all owners alike.
+            # Rotate the preferred replica, so that reading all parts spreads the load.
             turn = len(parts) % len(arc.owners)
             owners = arc.owners[turn:] + arc.owners[:turn]
             n_strips = max(-(-arc.n_bytes[place] // (count * STRIP_BYTES)), 1)
@@ -302,26 +277,26 @@ def parts_of(
 
 
 def strip_width(key_range: KeyRange, n_strips: int) -> int:
-    """Give how many positions of the ring are in each strip of a range, fewer in its last ones."""
+    """Return the number of ring positions per strip; the last strips may have fewer."""
     return -(-(key_range.high - key_range.low + 1) // n_strips)
 
 
 def strips_of(key_range: KeyRange, n_strips: int) -> list[KeyRange]:
-    """Cut a range into strips of equal width; fewer of them where it has too few positions."""
+    """Split a key range into strips of equal width, or into fewer if it is too narrow."""
     low, high = key_range
     width = strip_width(key_range, n_strips)
     return [KeyRange(start, min(start + width - 1, high)) for start in range(low, high + 1, width)]
 
 
 def _shares(n_rows: Sequence[int], n_bytes: Sequence[int], n: int | None) -> list[int]:
-    """Give into how many parts each arc is cut."""
+    """Return the number of parts for each key range."""
     if n is None:
         return [max(-(-each // PART_BYTES), 1) for each in n_bytes]
     counts = [1] * len(n_rows)
     largest: list[tuple[float, int]] = [(-rows, place) for place, rows in enumerate(n_rows)]
     heapify(largest)
     for _ in range(n - len(n_rows)):
-        # The one whose parts are the largest is cut once more.
+        # Add a part to the range whose parts are largest.
         _, place = largest[0]
         counts[place] += 1
         heapreplace(largest, (-n_rows[place] / counts[place], place))

@@ -1,7 +1,7 @@
 """Requests that the client API submits, and their outcomes.
 
-`crescando.client.table` and `.store` are written against this module only, so
-that the same verbs serve an embedded store and, later, a remote one.
+They are the interface between `crescando.client` and the client core, for embedded and remote stores. Only
+`Explanation` is sent as it is; the core packs requests into messages.
 """
 
 from __future__ import annotations
@@ -47,15 +47,16 @@ __all__ = [
 ]
 
 Isolation = Literal["sequential", "snapshot", "basic"]
-"""How a read is placed: *sequential* in its session's order; *snapshot* at the lead router's position;
-*basic* wherever each of its owners is, behind what the session has seen."""
+"""Where a read runs: *sequential* at its own log position; *snapshot* at the leader's current position;
+*basic* at each replica's position, but not before one that the session has observed.
+"""
 
 
 class ReadOutcome:
-    """A complete read: its pieces' scopes partition the ranges it asked for.
+    """The result of a read. The scopes of its pages or groups partition the read's key ranges.
 
-    Exactly one of `pieces` and `groups` is filled, as the shape demands. Of a basic
-    read whose parts were read at several positions `position` is the lowest of these.
+    A row query fills `pages`, and an aggregate `groups`. If a basic read ran at several log positions,
+    `position` is the lowest.
     """
 
     __slots__ = ()
@@ -64,27 +65,27 @@ class ReadOutcome:
 
     @property
     def pieces(self) -> tuple[Piece, ...]:
-        """The rows that were found."""
+        """The rows of a row query."""
         return ()
 
     @property
     def groups(self) -> tuple[Groups, ...]:
-        """The groups that were found."""
+        """The partial results of an aggregate."""
         return ()
 
     @property
     def places(self) -> tuple[tuple[Scope, Position], ...]:
-        """Where each part was read, if not all at `position`."""
+        """The log position of each scope, or empty if all are `position`."""
         return ()
 
     @property
     def latest(self) -> Position:
-        """The highest position that shows in it."""
+        """The highest log position that the result reflects."""
         return max(self.position, *(at for _, at in self.places)) if self.places else self.position
 
 
 class ReadInParts(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
-    """A read that was answered in any number of pieces, or by groups."""
+    """A read result that consists of any number of pages or groups."""
 
     position: Position
     pieces: tuple[Piece, ...] = ()
@@ -93,13 +94,13 @@ class ReadInParts(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
 
 
 class ReadAtOnce(ReadOutcome, Piece, frozen=True, gc=False):
-    """A read that was answered in one piece, as most are: that piece. As such, one of no rows is false."""
+    """A read result of one page, the common case. It is that page, so it is false if it has no rows."""
 
     position: Position
 
     @property
     def pieces(self) -> tuple[Piece, ...]:
-        """Itself."""
+        """This result, as its only page."""
         return (self,)
 
 
@@ -113,25 +114,25 @@ class Groups(ReadOutcome, msgspec.Struct, frozen=True, gc=False):
 
     @property
     def groups(self) -> tuple[Groups, ...]:
-        """Itself."""
+        """This result, as its only part."""
         return (self,)
 
 
 class WriteOutcome(msgspec.Struct, frozen=True, gc=False):
-    """A complete write: the counts' ranges partition the ranges it touched, for each step anew."""
+    """The result of a write. For each step, the ranges of its counts partition the ranges that it touched."""
 
     position: Position
     counts: tuple[Count, ...]
 
     @property
     def latest(self) -> Position:
-        """The highest position that it tells of."""
+        """The same as `position`; for symmetry with `ReadOutcome`."""
         return self.position
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """A further write of a transaction."""
+    """A further statement of a write batch, or a check or write of a transaction's commit."""
 
     shape: Shape
     parameters: tuple[Any, ...]
@@ -191,18 +192,16 @@ class Explanations(tuple[Explanation, ...]):
 
 
 class StagedChunk(msgspec.Struct, frozen=True, gc=False):
-    """Some rows of an atomic load: every owner has their bytes before they are ordered.
+    """A chunk of a bulk load. Every replica receives its bytes before it is logged.
 
     Attributes
     ----------
-    load : LoadId
     partition, attempt, chunk : int
-        Whose rows they are, and which of its chunks.
-    n_rows : int
+        The writer that produced the chunk, and the chunk's number within that attempt.
     digest : bytes
         `load_digest` of the payload.
     payload : bytes
-        The columns, as `engine.statement.shape` encodes those of an insert.
+        The columns, encoded like those of an insert by `engine.statement.shape`.
     """
 
     load: LoadId
@@ -215,20 +214,14 @@ class StagedChunk(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadEnd(msgspec.Struct, frozen=True, gc=False):
-    """A step that ends an atomic load, or prepares its end.
+    """A request that ends a bulk load: ``commit``, or ``seal`` followed by ``publish``.
 
     Attributes
     ----------
-    kind : str
-        ``commit``; or ``seal``, then ``publish``.
-    load : LoadId
-    table : int
-    job : str
-    epoch : int
     winners : tuple of (int, int, int, int)
-        Partition, attempt, chunks and rows of each attempt that counts.
+        The partition, attempt, chunk count and row count of each attempt to commit.
     staged : int
-        The position of the last chunk that counts.
+        The log position of the last chunk of those attempts.
     """
 
     kind: Literal["commit", "seal", "publish"]
@@ -241,18 +234,10 @@ class LoadEnd(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadBegin(msgspec.Struct, frozen=True, gc=False):
-    """What is said of an atomic load when it begins.
+    """A request that begins a bulk load.
 
-    Attributes
-    ----------
-    table, version : int
-        Catalog id, and the schema's version.
-    job : str
-    epoch : int
-    write, rule : str
-    columns : tuple of int
-        Catalog ids of the columns that its rows give.
-    lease_ms : int
+    `table` and `columns` are catalog ids, and `version` is the schema version. `job` and `epoch` identify the
+    load, so that a repeat is detected. `write` is the write mode, and `rule` resolves key conflicts.
     """
 
     table: int
@@ -266,23 +251,24 @@ class LoadBegin(msgspec.Struct, frozen=True, gc=False):
 
 
 LOAD_REPEAT = "the job has committed this epoch, or a later one, before"
-"""Why a step that ends a load has changed nothing."""
+"""The refusal of a load that repeats a committed epoch of its job."""
 
 DIGEST_BYTES = 16
 
 
 def load_digest(payload: bytes) -> bytes:
-    """Give what names the bytes of a chunk."""
+    """Return the digest that identifies a chunk's bytes."""
     return hashlib.blake2b(payload, digest_size=DIGEST_BYTES).digest()
 
 
 REQUEST_BYTES_MAX = 64 << 20
-"""How long a request may be if nobody says otherwise, be it one insert or a transaction. It is one message
-of the order, and whoever takes messages of clients has to have room for it."""
+"""Default size limit of a request, such as an insert or a write batch. A request is one log message, for
+which every process that accepts client messages needs room.
+"""
 
 
 class Request(msgspec.Struct, frozen=True, gc=False):
-    """One data operation, or the writes of one transaction, ready to be submitted."""
+    """One data operation, write batch or load step, ready to be submitted."""
 
     shape: Shape
     parameters: Any
@@ -290,33 +276,26 @@ class Request(msgspec.Struct, frozen=True, gc=False):
     ranges: tuple[KeyRange, ...]
     """Disjoint, ascending ring ranges that the operation can touch; never empty."""
     isolation: Isolation = "sequential"
-    """Of a read; a write is always sequential."""
+    """Applies to reads; a write is always sequential."""
     then: tuple[Step, ...] = ()
-    """The writes of a transaction after its first."""
+    """The writes of a write batch after the first."""
     load: StagedChunk | LoadEnd | None = None
-    """Of a step of an atomic load: what it is; the shape tells the table and nothing else."""
+    """Set for a step of a bulk load. `shape` then only identifies the table."""
     order: bytes = b""
-    """Of such a step when it can be ordered: what its message says, instead of shape and parameters.
-    Also the certificate of a commit, whose steps are all in `then`, and the cut of a feed (a read)."""
+    """An encoded payload that replaces the shape and parameters: a load step's log entry, a feed's cut (a
+    read), or the certificate of a commit, whose steps are then all in `steps`.
+    """
     is_config: bool = False
-    """Whether that is a configuration message."""
+    """Whether `entry` is a configuration message."""
     schema: TableSchema | None = None
-    """The table it was bound to. Not sent; the client checks it, since a new cluster reuses ids."""
+    """The schema to which it was bound. Not sent; the client checks it, since a new cluster reuses ids."""
 
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Alike(Sequence[Request]):
-    """Data operations of one shape, none a transaction or a step of a load.
+    """Operations of one shape, stored as lists of parameters and key ranges; indexing creates a `Request`.
 
-    Each becomes a `Request` where somebody looks at it.
-
-    Attributes
-    ----------
-    shape : Shape
-    parameters : list of tuple
-    ranges : list of tuple of KeyRange
-        Of each operation.
-    isolation : Isolation
+    It holds no write batches or load steps.
     """
 
     shape: Shape
@@ -345,4 +324,4 @@ class ReadInterruptedError(ReadLostError):
 
 
 class SchemaChanged(Exception):  # noqa: N818  # A signal to prepare again, not an error.
-    """The statement was prepared against a schema that changed; applied `no`."""
+    """The statement was prepared against a schema that has since changed. Nothing was applied."""

@@ -1,8 +1,7 @@
-"""The answers of many reads in common columns, of which each read has some consecutive rows.
+"""Store the results of many reads in shared columns, in which each read has a slice of rows.
 
-Rules of the file: what reads share is looked at once for all of them. An answer
-that somebody keeps therefore keeps the others' rows too. Python objects are made
-a stretch of rows at a time, whoever they are for.
+Conversion to Python values runs on slices of many rows, so that reads share its fixed cost. In return,
+holding one result keeps the whole block in memory.
 """
 
 from __future__ import annotations
@@ -21,17 +20,18 @@ from crescando.schema import DECIMALS, DataType
 from crescando.types import Scope
 
 ROWS_TOGETHER = 1 << 12
-"""Rows that are made for all reads when one wants its own: some thousand reads of a few rows each. Making
-them holds up everything else that runs in the interpreter, by about a millisecond."""
+"""Rows per converted slice: enough for about a thousand small reads. Converting them holds the GIL for about
+1 ms.
+"""
 
 STRETCHES_KEPT = 8
-"""Of so many the rows are kept, those made last: whoever keeps an answer of a large block keeps these too."""
+"""Number of converted slices that a block caches. It limits the memory that one retained result holds."""
 
 FEW_ROWS = 64
-"""So few are looked up one by one."""
+"""Fewer rows than this are converted value by value."""
 
 FEW_BYTES = 4096
-"""A dictionary of this size is decoded without a kernel call."""
+"""Up to this size in bytes, a dictionary is decoded without a kernel call."""
 
 Row = tuple[Any, ...]
 
@@ -40,13 +40,7 @@ _CONVERTED = frozenset({*TEMPORAL, *DECIMALS})
 
 
 class Block:
-    """Columns in which several answers lie.
-
-    Parameters
-    ----------
-    names : tuple of str
-    columns : tuple of Column, of equal length
-    """
+    """Named columns of equal length that hold the rows of several reads."""
 
     __slots__ = ("_stretches", "_texts", "columns", "names")
 
@@ -54,21 +48,21 @@ class Block:
         self.names = names
         self.columns = columns
         self._stretches: dict[int, list[Row]] = {}
-        """Rows that were made for all reads, by where they begin in steps of `ROWS_TOGETHER`."""
+        """The converted rows, by ``start // SLICE_ROWS``."""
         self._texts: list[NDArray[np.object_]] = []
-        """What the codes of each textual column stand for."""
+        """The decoded dictionary of each column; empty unless it holds strings or bytes."""
 
     def __len__(self) -> int:
         return len(self.columns[0].values) if self.columns else 0
 
     def slice(self, start: int, stop: int) -> tuple[Column, ...]:
-        """Give the columns of some rows."""
+        """Return the columns of a range of rows."""
         if start == 0 and stop == len(self):
             return self.columns
         return tuple([column.slice(start, stop) for column in self.columns])
 
     def rows(self, start: int, stop: int) -> list[Row]:
-        """Give some rows as tuples of Python values."""
+        """Return a range of rows as tuples of Python values."""
         at = start // ROWS_TOGETHER
         before = at * ROWS_TOGETHER
         rows = self._stretches.get(at)
@@ -86,7 +80,7 @@ class Block:
 
     def _stretch(self, at: int) -> list[Row]:
         start = at * ROWS_TOGETHER
-        # Two threads that come here at once make equal rows.
+        # No lock is needed: concurrent threads compute equal rows.
         rows = self._stretches[at] = self._rows(start, min(start + ROWS_TOGETHER, len(self)))
         for old in list(self._stretches)[:-STRETCHES_KEPT]:
             self._stretches.pop(old, None)
@@ -150,11 +144,11 @@ def _texts_of(column: Column) -> NDArray[np.object_]:
 
 
 def _looked_up(column: Column, texts: NDArray[np.object_]) -> list[Any]:
-    """Give a textual column's values; as `python_values`, in a third of the time."""
+    """Like `python_values` for a string or bytes column with a decoded dictionary, in a third of the time."""
     if column.valid is None:
         found = texts[column.values]
     else:
-        # Codes where not valid are undefined.
+        # The codes of NULLs are undefined.
         found = np.full(len(column), None, np.object_)
         found[column.valid] = texts[column.values[column.valid]]
     values: list[Any] = found.tolist()
@@ -162,15 +156,7 @@ def _looked_up(column: Column, texts: NDArray[np.object_]) -> list[Any]:
 
 
 class Piece(msgspec.Struct, frozen=True, gc=False):
-    """The rows that one storage process answered for one scope of a read.
-
-    Attributes
-    ----------
-    scope : Scope
-    block : Block
-        Its rows are ``start:stop`` of this.
-    start, stop : int
-    """
+    """The rows that one storage process returned for one scope of a read: ``start:stop`` of `block`."""
 
     scope: Scope
     block: Block
@@ -179,7 +165,7 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
 
     @staticmethod
     def of(scope: Scope, names: tuple[str, ...], columns: tuple[Column, ...]) -> Piece:
-        """Give columns of equal length as a piece."""
+        """Return a page with its own block, made from columns of equal length."""
         block = Block(names, columns)
         return Piece(scope, block, 0, len(block))
 
@@ -188,14 +174,14 @@ class Piece(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def names(self) -> tuple[str, ...]:
-        """The names of its columns."""
+        """The column names."""
         return self.block.names
 
     @property
     def columns(self) -> tuple[Column, ...]:
-        """Its rows, column by column; arrays are shared."""
+        """The rows as columns, which share the block's arrays."""
         return self.block.slice(self.start, self.stop)
 
     def rows(self) -> list[Row]:
-        """Give its rows as tuples of Python values."""
+        """Return the rows as tuples of Python values."""
         return self.block.rows(self.start, self.stop)

@@ -1,4 +1,4 @@
-"""The state machines of clients, storage processes and supers. They perform no I/O.
+"""The state machines of clients, storage processes and supervisors. They perform no I/O.
 
 Entry point: `client`, `storage` and `supervisor`.
 Reading order: limits, membership, then each role; the router is in crescando.routing.ecast.

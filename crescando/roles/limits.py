@@ -7,11 +7,11 @@ from dataclasses import dataclass
 from crescando.protocol.requests import REQUEST_BYTES_MAX
 
 UNLIMITED = 1 << 62
-"""More than there is."""
+"""Stands for no limit."""
 
 
 CYCLE_S = 0.010
-"""What a cycle is to take if nobody says otherwise; what is known to take no longer may be tried."""
+"""The default target duration of a scan cycle."""
 
 
 @dataclass(frozen=True, slots=True)

@@ -1,16 +1,11 @@
-"""The configuration as a process follows it: message by message, from its first one on.
+"""Track the Config in a storage process or supervisor, and let the process join and leave the cluster.
 
-Rules of the file: a process that is there from the beginning is given the first
-configuration. One that comes later joins by its own first message, whose
-delivery carries the configuration after it (RB13 §6.1): until then it knows
-nothing, and nothing is delivered to it.
+Invariants:
 
-A process that is asked to leave: a storage process on standby, or a super.
-
-Rules of the file: a process leaves by its own message, which the order refuses
-while it holds a ring position or has a part in a change. Whoever asked is told
-why if it is refused; that it was not shows in the configuration, and the process
-ends, as anybody does who is no member any more. Asking again is harmless.
+- An initial member starts with the first Config. Any other process sends `Join` as its first message and
+  receives nothing until that is delivered, together with the resulting Config (RB13 §6.1).
+- A process leaves by sending `Leave`, which the Config refuses while it holds a ring position or takes part
+  in a ring change. Only a refusal is reported to the requester; success shows in the Config.
 """
 
 from __future__ import annotations
@@ -28,11 +23,11 @@ from crescando.types import NO_POSITION, MessageKind, Position, ProcessId
 C = TypeVar("C", bound=Config)
 
 LEFT = "left the cluster"
-"""With this the reason begins for which a process stops that has left by its own will."""
+"""The prefix of the stop reason of a process that left voluntarily."""
 
 
 def configure(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
-    """Submit a configuration message of a process; gives its number."""
+    """Submit a configuration message and return its number."""
     number = multicast.next_number
     message = Message(me, number, MessageKind.CONFIG, -1, (), 0, encode_message(body))
     multicast.submit(submission([message], acknowledged=multicast.acknowledged))
@@ -40,24 +35,18 @@ def configure(multicast: Multicast, me: ProcessId, body: msgspec.Struct) -> int:
 
 
 class Following(Generic[C]):
-    """What a process knows of the configuration.
+    """A process's copy of the Config, updated by each delivered configuration message.
 
-    Parameters
-    ----------
-    me : ProcessId
-    config : Config or None
-        The configuration before the first message; None for one that joins.
-    config_type : type
-        Of the configuration that a joiner will be told.
+    `config` is the initial Config, or None for a process that joins later.
 
     Attributes
     ----------
     position : int
-        Of the last configuration message that was taken.
+        The log position of the last configuration message applied.
     is_expelled : bool
-        Whether the process is no member any more, though it lives.
+        Whether the process is no longer a member.
     is_leaving : bool
-        Whether it leaves by its own will.
+        Whether it has asked to leave.
     """
 
     def __init__(self, me: ProcessId, config: C | None, config_type: type[C]) -> None:
@@ -70,26 +59,26 @@ class Following(Generic[C]):
 
     @property
     def is_joined(self) -> bool:
-        """Whether there is a configuration yet."""
+        """Whether the process has a Config yet."""
         return self._config is not None
 
     @property
     def config(self) -> C:
-        """The configuration after everything that was taken; there is none before the process has joined."""
+        """The Config after all delivered messages. The process must have joined."""
         assert self._config is not None, f"{self.me} has not joined"
         return self._config
 
     def is_member(self, process: ProcessId) -> bool:
-        """Say whether a process is a member, as far as is known."""
+        """Return whether a process is a known member."""
         return self._config is not None and self._config.is_member(process)
 
     def join(self, multicast: Multicast, labels: tuple[tuple[str, str], ...] = ()) -> None:
-        """Become a member, unless this process is one from the beginning; said once."""
+        """Submit `Join`, unless the process is an initial member. Called once."""
         if not self.is_joined:
             configure(multicast, self.me, Join(self.me, labels))
 
     def settle(self, event: StableEvent) -> str:
-        """Learn what became of own messages; gives why this process stops, if its join was refused."""
+        """Return the reason to stop if the event refuses the join, which is message 1; otherwise ""."""
         if not self.is_joined:
             for exception in event.exceptions:
                 if exception.number == 1:
@@ -97,18 +86,12 @@ class Following(Generic[C]):
         return ""
 
     def expel(self, event: ExpelledEvent) -> str:
-        """Learn that this process is no member any more; gives why it stops."""
+        """Record that the process is no longer a member, and return the reason to stop."""
         self.is_expelled = True
         return f"{LEFT} at position {event.position}" if self.is_leaving else event.reason
 
     def take(self, part: Delivery, index: int) -> tuple[Message, C | None]:
-        """Follow a delivered configuration message.
-
-        Returns
-        -------
-        (Message, Config or None)
-            The message, and the configuration before it, if this process knew one.
-        """
+        """Apply a delivered configuration message; return it and the previous Config, if there was one."""
         message = Message(
             part.sender, int(part.number[index]), MessageKind.CONFIG, -1, (), 0, part.payload_of(index)
         )
@@ -122,13 +105,7 @@ class Following(Generic[C]):
 
 
 class Retirement:
-    """One process's leave.
-
-    Parameters
-    ----------
-    following : Following
-    multicast : Multicast
-    """
+    """Handles `Retire` requests for one process. Repeating a request is harmless."""
 
     def __init__(self, following: Following[Any], multicast: Multicast) -> None:
         self._following = following
@@ -137,7 +114,7 @@ class Retirement:
         self._askers: dict[ProcessId, int] = {}
 
     def take(self, peer: ProcessId, question: Retire) -> list[tuple[ProcessId, Retires]]:
-        """Take the request to leave; gives what can be answered at once."""
+        """Submit `Leave`, or return a refusal if the request cannot be accepted."""
         if question.denial:
             return [(peer, Retires(question.request, question.denial))]
         if not self._following.is_joined:
@@ -149,7 +126,7 @@ class Retirement:
         return []
 
     def settle(self, event: StableEvent) -> list[tuple[ProcessId, Retires]]:
-        """Give what is to be answered if the leave was refused."""
+        """Return a refusal for each requester if the event refuses `Leave`."""
         for exception in event.exceptions:
             if self._following.is_leaving and exception.number == self._number:
                 self._following.is_leaving = False
@@ -158,5 +135,5 @@ class Retirement:
         return []
 
     def end_session(self, peer: ProcessId) -> None:
-        """Forget whoever asked and has gone."""
+        """Forget the request of a peer that has disconnected."""
         self._askers.pop(peer, None)

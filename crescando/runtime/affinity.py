@@ -1,12 +1,10 @@
-"""On which core a thread wakes up.
+"""Make a sleeping helper thread wake up on a CPU other than its waker's.
 
-Rules of the file: Linux wakes a thread where it ran last or where its waker runs, and looks for an
-idle core only among those that it knows to share a cache, of which many virtual machines say
-nothing. A thread that is woken on the core of a waker that goes on computing waits for it, often
-for all of a short piece of work, though another core is idle; and where it ran it stays. So whoever
-wakes a thread in order to work beside it keeps it off its own core. Once awake it may run anywhere
-again. Where threads cannot be moved nothing happens, and what somebody else says meanwhile about
-where a thread may run holds.
+Linux wakes a thread where it last ran or where its waker runs. It looks for an idle CPU only among those
+known to share a cache, which many virtual machines do not report. The helper may then wait behind its waker
+for all of a short task while another CPU is idle. The waker therefore removes its own CPU from the helper's
+affinity mask, and the helper restores the mask once awake, unless something else has changed it. On other
+platforms this does nothing.
 """
 
 from __future__ import annotations
@@ -18,13 +16,13 @@ from collections.abc import Callable
 
 
 def _teller() -> Callable[[], int] | None:
-    """Give what tells the core that the calling thread runs on, where threads can be moved."""
+    """Return a function that reports the calling thread's CPU, or None if the platform has none."""
     if sys.platform != "linux":
         return None
     try:
         import ctypes
 
-        # With the interpreter's lock held: the call is shorter than giving it away.
+        # PyDLL keeps the GIL, since the call is shorter than releasing it.
         tell: Callable[[], int] = ctypes.PyDLL(None).sched_getcpu
     except (ImportError, AttributeError, OSError):
         return None
@@ -35,7 +33,7 @@ _core = _teller()
 
 
 class Seat:
-    """Where one thread runs; made by that thread, which is awake."""
+    """The CPU affinity of one thread. That thread creates it."""
 
     __slots__ = ("_core", "_cores", "_is_awake", "_kept_off", "_lock", "_process", "_thread_id")
 
@@ -43,20 +41,20 @@ class Seat:
         self._process = os.getpid()
         self._thread_id = 0 if _core is None else threading.get_native_id()
         self._core = -1
-        """Where it ran last, while it sleeps."""
+        """The CPU on which the thread went to sleep."""
         self._is_awake = True
         self._cores: set[int] = set()
         self._kept_off: set[int] = set()
-        """Where it might run before it was kept off a core, and where since; else none."""
+        """The temporary mask; `_original` is the one to restore, or empty if the mask is unchanged."""
         self._lock = threading.Lock()
 
     def rest(self) -> None:
-        """Be about to sleep; called by the thread."""
+        """Record the current CPU. Called by the thread before it sleeps."""
         if _core is not None:
             self._core, self._is_awake = _core(), False
 
     def keep_off(self) -> None:
-        """Have the thread, if it sleeps, wake up on another core than the caller's."""
+        """If the thread is asleep, keep it off the caller's CPU. Called by the waker."""
         if _core is None or self._is_awake or self._process != os.getpid():
             return
         core = _core()
@@ -65,13 +63,13 @@ class Seat:
                 return
             if not self._cores and core != self._core:
                 return
-            # Somebody may have kept it off another core, and not have woken it.
+            # An earlier caller may have restricted the mask without waking the thread.
             cores = self._cores or _cores_of(self._thread_id)
             if core in cores and len(cores) > 1 and _move(self._thread_id, cores - {core}):
                 self._cores, self._kept_off = cores, cores - {core}
 
     def take(self) -> None:
-        """Be awake, and run anywhere; called by the thread."""
+        """Restore the original mask. Called by the thread when it wakes up."""
         if _core is None:
             return
         with self._lock:
@@ -89,7 +87,7 @@ def _cores_of(thread_id: int) -> set[int]:
 
 
 def _move(thread_id: int, cores: set[int]) -> bool:
-    """Say where a thread may run; gives whether that was allowed."""
+    """Set a thread's affinity mask; return whether that was permitted."""
     try:
         os.sched_setaffinity(thread_id, cores)
     except OSError:

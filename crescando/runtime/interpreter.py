@@ -9,13 +9,15 @@ import gc
 import sys
 
 COLLECTOR_THRESHOLDS = 100_000, 20, 50
-"""The default collects after every 700 objects, and in the end walks through everything again and again. The
-rows of ten thousand answers are forty thousand objects, mostly gone before there are so many; to look at a
-hundred thousand that are not takes some ten milliseconds."""
+"""By default Python collects after every 700 allocations and repeatedly traverses all objects. Ten thousand
+results are forty thousand objects, most of which are freed before this threshold is reached. Traversing a
+hundred thousand survivors takes about 10 ms.
+"""
 
 SWITCH_S = 0.0005
-"""After so long whoever has the interpreter is asked for it; the default is ten times as long, and an answer
-needs it again and again: at each step of a scan, and between the loop and whoever waits."""
+"""The GIL switch interval, a tenth of the default. One result needs the GIL many times: at each step of a
+scan, and at each hand-over between the event loop and the caller.
+"""
 
 
 def tune_interpreter() -> None:

@@ -1,7 +1,7 @@
-"""The event loop of an embedded store, in one background thread, and the agenda of the turns in it.
+"""The background event loop of a store, and the scheduler of the turns that run in it.
 
-All protocol cores of a store run in it, one turn at a time; users' threads and
-the scanning threads only hand things over.
+All cores of a store run in this loop, one turn at a time. User threads and scan threads only pass callbacks
+to it.
 """
 
 from __future__ import annotations
@@ -36,21 +36,15 @@ def new_event_loop() -> asyncio.AbstractEventLoop:
 
 
 TURNS_S = 0.005
-"""For how long turns are taken before sockets and users' tasks get theirs."""
+"""How long consecutive turns may run before the loop serves its sockets and other tasks."""
 
 
 class Agenda:
-    """What the processes of one event loop are to do; a `Scheduler` for pumps.
+    """The `Scheduler` for the drivers of one event loop. Only `call_threadsafe` may be called from other
+    threads.
 
-    What one turn hands to another process of the same loop is taken up right
-    after, round by round: a pass through the event loop costs as much as a turn, and
-    one put takes ten of those. Under load somebody always has something to do, so
-    the loop gets its pass after a while all the same.
-
-    Parameters
-    ----------
-    loop : asyncio.AbstractEventLoop
-        Everything is called in its thread.
+    It runs queued callbacks back to back, because an iteration of the event loop costs as much as a turn and
+    one write takes ten turns. Under load the queue is never empty, so it yields after `TURNS_S`.
     """
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
@@ -61,20 +55,20 @@ class Agenda:
         self._is_scheduled = False
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        """Call in the next round."""
+        """Run a callback after those already queued."""
         self._due.append(callback)
         if not self._is_scheduled:
             self._is_scheduled = True
             self._loop.call_soon(self._work)
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Handle:
-        """Call back at a time."""
+        """Run a callback at a monotonic time."""
         delay_s = when_s - self.now_s()
         # uvloop rounds to milliseconds; a timer that fired at once would be set again in a busy loop.
         return self._loop.call_later(max(delay_s, 0.001) if delay_s > 0 else 0, callback)
 
     def hand_over(self, callback: Callable[[], None]) -> None:
-        """Call back from any thread; the turns that result run in the same pass of the event loop."""
+        """Run a callback from any thread; the resulting turns run in the same iteration of the loop."""
         self._handed.append(callback)
         self._loop.call_soon_threadsafe(self._take_over)
 
@@ -93,7 +87,7 @@ class Agenda:
         take = due.popleft
         until_s = now_s() + TURNS_S
         try:
-            # What is added meanwhile comes behind what is due: inputs gather into turns.
+            # New callbacks join the end of the queue, so that inputs accumulate before a turn.
             while due:
                 take()()
                 if now_s() >= until_s:
@@ -105,21 +99,16 @@ class Agenda:
 
 
 class LoopThread:
-    """A running event loop.
+    """An event loop that runs in a daemon thread called `name`.
 
-    Parameters
-    ----------
-    name : str
-        Of the thread, as debuggers show it.
-    loop : asyncio.AbstractEventLoop, optional
-        A loop that is not running. Defaults to `new_event_loop`.
+    `loop` must not be running yet, and defaults to `new_event_loop`.
 
     Attributes
     ----------
-    agenda : Agenda
-        For the processes that run in it.
+    scheduler : LoopScheduler
+        Schedules the processes in the loop.
     lock : threading.Lock
-        Guards what users' threads and the loop share; never held for long.
+        Guards the state that user threads share with the loop; held only briefly.
     """
 
     def __init__(self, name: str, loop: asyncio.AbstractEventLoop | None = None) -> None:
@@ -134,21 +123,15 @@ class LoopThread:
         asyncio.set_event_loop(self.loop)
         self.loop.run_forever()
 
-    # From other threads.
+    # Called from other threads.
 
     @property
     def is_stopped(self) -> bool:
-        """Whether nothing more is called in it."""
+        """Whether the loop has stopped accepting callbacks."""
         return self._is_stopped
 
     def hand_over(self, callback: Callable[[], None]) -> None:
-        """Have something called in the loop's thread.
-
-        Raises
-        ------
-        ClosedError
-            If the loop has ended.
-        """
+        """Run a callback in the loop's thread; raise `ClosedError` if the loop has stopped."""
         if self._is_stopped:
             raise ClosedError("the store is closed")
         try:
@@ -157,19 +140,13 @@ class LoopThread:
             raise ClosedError("the store is closed") from None
 
     def call(self, function: Callable[[], T], timeout_s: float = 10.0) -> T:
-        """Call a function in the loop's thread and give its result.
-
-        Raises
-        ------
-        DeadlineError
-            If the loop does not come to it in time.
-        """
+        """Call a function in the loop's thread and return its result; raise `DeadlineError` on timeout."""
         result: Future[T] = Future()
 
         def run() -> None:
             try:
                 result.set_result(function())
-            except BaseException as error:  # noqa: BLE001  # Raised again where it was asked for.
+            except BaseException as error:  # noqa: BLE001  # Re-raised in the calling thread.
                 result.set_exception(error)
 
         self.hand_over(run)
@@ -179,7 +156,7 @@ class LoopThread:
             raise DeadlineError(f"the store's event loop did not respond within {timeout_s} s") from None
 
     def stop(self, timeout_s: float) -> None:
-        """End the loop and join its thread."""
+        """Stop the loop and join its thread."""
         if self._is_stopped:
             return
         self._is_stopped = True

@@ -1,9 +1,8 @@
-"""Where a node's CPU time goes, layer by layer.
+"""Measure a node's CPU time by layer.
 
-Rules of the file: time is the running thread's own, so that what waits for a
-core or for the interpreter's lock counts nothing. Cores read no clock: their
-methods are taken over from outside, and only where somebody asked for it, since
-two readings cost as much as a short message.
+It uses per-thread CPU time, which excludes waiting for a CPU or the GIL. Cores read no clock, so their
+methods are wrapped from outside. Metering is optional, because two clock readings cost as much as a short
+message.
 """
 
 from __future__ import annotations
@@ -13,21 +12,21 @@ from time import process_time_ns, thread_time_ns
 from typing import Any
 
 INPUTS = ("on_start", "on_connected", "on_disconnected", "on_refused", "on_message", "on_executed", "flush")
-"""What a process core is told; a multicast has some of these too, and its events."""
+"""The methods of a process core. A multicast has some of them, and `take_events`."""
 
 _NS_PER_MS = 1_000_000
 
 
 class Meter:
-    """Counts the CPU time of the processes of one event loop.
+    """Counts the CPU time of the processes in one event loop.
 
-    Everything that the loop's thread does outside the cores that are watched is
-    transport: sockets, encryption, frames, their encoding, and the loop itself.
+    All time that the loop's thread spends outside the instrumented cores counts as transport: sockets,
+    encryption, framing, encoding and the loop itself.
 
     Attributes
     ----------
     spent_ns : dict of str to int
-        By layer, what has been measured in it and in no layer below.
+        The time of each layer, excluding the layers that it calls.
     """
 
     def __init__(self) -> None:
@@ -35,7 +34,7 @@ class Meter:
         self._below_ns = self._scanned_ns = 0
 
     def watch(self, layer: str, part: Any) -> None:
-        """Count what a core, or a part of one, does in the loop's thread from now on."""
+        """Wrap the methods of a core, or of a part of one, so that their time counts towards `layer`."""
         self.spent_ns.setdefault(layer, 0)
         for name in (*INPUTS, "take_events"):
             method = getattr(part, name, None)
@@ -58,12 +57,14 @@ class Meter:
         return timed
 
     def inline(self, work: Callable[[], Any]) -> Callable[[], Any]:
-        """Count work in the loop's thread as the engine's; the scan thread must be idle."""
+        """Wrap work for the loop's thread so that it counts as the engine's. The scan thread must be idle."""
         self.spent_ns.setdefault("engine", 0)
         return self._timed("engine", work)
 
     def scanning(self, work: Callable[[], Any]) -> Callable[[], Any]:
-        """Give work for a scanning thread that counts as the engine's; one thread at a time may do it."""
+        """Wrap work for a scan thread so that it counts as the engine's. Only one thread may run such work at
+        a time.
+        """
 
         def timed() -> Any:
             began_ns = thread_time_ns()
@@ -77,7 +78,7 @@ class Meter:
         return timed
 
     def counters(self) -> dict[str, int]:
-        """Give milliseconds by layer, and of the whole process; called in the loop's thread."""
+        """Return the milliseconds of each layer and of the whole process. Call it in the loop's thread."""
         spent_ns = dict(self.spent_ns)
         in_cores_ns = sum(spent_ns.values()) - self._scanned_ns
         spent_ns["transport"] = thread_time_ns() - in_cores_ns

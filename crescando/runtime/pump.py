@@ -1,8 +1,7 @@
-"""The pump: feeds a core and carries out its output, in the promised order.
+"""The driver of every core: it passes inputs to the core and carries out the `Output` of each turn.
 
-The one driver of every core. What differs between an embedded store, a network
-and the simulator is handed in: a transport, a clock, a way to call back later
-and a way to execute slow work.
+Embedded stores, network nodes and the simulator differ only in the transport, scheduler and executor that
+they supply.
 """
 
 from __future__ import annotations
@@ -22,21 +21,18 @@ logger = logging.getLogger(__name__)
 
 
 class Pump:
-    """One running process: a core, its sessions and its turns.
+    """Drives one process: a core, its connections and its turns. A *turn* is one call of the core's `flush`.
 
     Parameters
     ----------
     core : ProcessCore
-        May have an attribute `is_quiet`: whether the last message leaves it
-        nothing to do in a turn. Time's own consequences are not meant; its
-        last output said when it wishes to be called for those.
-    transport : Transport
-    scheduler : Scheduler
+        If it has a true `is_quiet` attribute after a message, that message needs no turn. Timers are
+        unaffected.
     execute : callable, optional
-        Called with `Output.execute` and `Output.background`; calls `executed` when the work is done,
-        possibly at once.
+        Receives `Output.execute` and `Output.background`. It calls `executed` when the work is done, possibly
+        at once.
     after_turn : callable, optional
-        Called with the core after each turn, to collect what users wait for.
+        Called after each turn, to collect the results that users wait for.
     stopped : callable, optional
         Called once with the reason when the core stops itself or fails.
     """
@@ -68,14 +64,14 @@ class Pump:
         self._armed_s = math.inf
 
     def start(self) -> None:
-        """Attach to the transport and begin."""
+        """Attach to the transport and start the core."""
         self.is_running = True
         self._transport.attach(self.core.me, self)
         self.core.on_start(self._scheduler.now_s())
         self.need_turn()
 
     def stop(self) -> None:
-        """Detach; no input reaches the core any more."""
+        """Detach from the transport. No further input reaches the core."""
         if not self.is_running:
             return
         self.is_running = False
@@ -85,21 +81,20 @@ class Pump:
         self._channels.clear()
 
     def need_turn(self) -> None:
-        """See to it that a turn comes soon; many inputs share one."""
+        """Schedule a turn unless one is pending, so that many inputs share it."""
         if not self._has_turn and self.is_running:
             self._has_turn = True
             self._call_soon(self._take_turn)
 
     def executed(self, result: Any) -> None:
-        """Take the completion of slow work."""
+        """Pass the result of slow work to the core."""
         if self.is_running:
             self._guard(lambda now_s: self.core.on_executed(result, now_s))
 
-    # Endpoint of the transport.
+    # Callbacks of the transport.
 
     def opened(self, channel: Channel) -> None:
-        # The end of an old session may be noticed after the begin of the next;
-        # the core must hear of them in the other order.
+        # A new connection may be reported before the old one's end, but the core must see the end first.
         old = self._channels.get(channel.peer)
         if old is not None:
             self.closed(old)
@@ -114,10 +109,10 @@ class Pump:
         except RemoteProtocolError as error:
             self._cut_off(channel, error)
             return
-        except Exception as error:  # noqa: BLE001  # Whatever it is, this process stops.
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
             return
-        # Most confirmations, say, are only counted: a turn for each would double a router's work.
+        # Most confirmations are only counted, and a turn for each would double a router's work.
         if not self._has_turn and not (self._may_be_quiet and self.core.is_quiet):  # type: ignore[attr-defined]
             self._has_turn = True
             self._call_soon(self._take_turn)
@@ -129,7 +124,7 @@ class Pump:
         needs_turn = not self._may_be_quiet
         arriving = iter(arrived)
         try:
-            # What comes after a message that is no good is taken all the same, if it is another's.
+            # After an invalid message, continue with the remaining ones.
             while True:
                 try:
                     for channel, message in arriving:
@@ -138,15 +133,15 @@ class Pump:
                     break
                 except RemoteProtocolError as error:
                     self._cut_off(channel, error)
-        except Exception as error:  # noqa: BLE001  # Whatever it is, this process stops.
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
             return
-        # A turn that is to come anyway will do; else nothing more would gather until it came.
+        # A pending turn is left to run later, so that more inputs can accumulate.
         if needs_turn and not self._has_turn:
             self._take_turn()
 
     def _cut_off(self, channel: Channel, error: RemoteProtocolError) -> None:
-        """End the session of a peer whose message makes no sense; this process goes on."""
+        """Close the connection of a peer that sent an invalid message. This process continues."""
         logger.warning("process %s closed its connection to %s: %s", self.core.me, channel.peer, error)
         channel.close()
 
@@ -161,12 +156,12 @@ class Pump:
     # Turns.
 
     def _guard(self, take: Callable[[float], object]) -> None:
-        """Give the core an input; one that it cannot bear stops this process and no other."""
+        """Pass an input to the core. An exception stops this process only."""
         if not self.is_running:
             return
         try:
             take(self._scheduler.now_s())
-        except Exception as error:  # noqa: BLE001  # Whatever it is, this process stops.
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
             return
         self.need_turn()
@@ -179,14 +174,14 @@ class Pump:
             self._carry_out(self.core.flush(self._now_s()))
             if self._after_turn is not None:
                 self._after_turn()
-        except Exception as error:  # noqa: BLE001  # Whatever it is, this process stops.
+        except Exception as error:  # noqa: BLE001  # Any error stops this process.
             self.fail(error)
 
     def fail(self, error: BaseException) -> None:
-        """Stop this process, if it runs, because of an error that it must not survive."""
+        """Stop this process, if it is running, because of a fatal error."""
         if not self.is_running:
             return
-        # The words of an error that is not our own may be a row's values; where it happened never is.
+        # The message of a foreign exception may contain row values, so only its type and stack are logged.
         said = str(error) if isinstance(error, CrescandoError) else ""
         stack = "".join(traceback.format_tb(error.__traceback__))
         logger.error("process %s stopped: %s: %s\n%s", self.core.me, type(error).__name__, said, stack)
@@ -219,8 +214,8 @@ class Pump:
                 self._stopped(output.stop)
             return
         self._wake_at_s = wake_at_s = output.wake_at_s
-        # A follower puts its doubt off with each message; the timer that is set
-        # finds out when it comes, which is cheaper than setting it anew.
+        # A follower postpones its election timeout with every message. Letting the earlier timer fire and
+        # re-arm itself is cheaper than resetting it each time.
         if wake_at_s is not None and wake_at_s < self._armed_s and self.is_running:
             self._arm(wake_at_s)
 

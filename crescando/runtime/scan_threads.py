@@ -1,9 +1,8 @@
 """The threads in which storage processes scan.
 
-One thread does cycle after cycle; a team of further ones does parts of the one
-that is on. Daemon threads rather than the standard library's executor: that takes no more
-work as soon as the interpreter begins to end, while a store that its user
-forgot to close is then about to execute what is on its way.
+`ScanThreads` runs whole cycles, and a `HelperPool` runs the parts of one cycle in parallel. Both use daemon
+threads, because the standard executor refuses work once the interpreter begins to exit, when a store that was
+never closed still has to execute its pending operations.
 """
 
 from __future__ import annotations
@@ -21,28 +20,20 @@ from crescando.runtime.affinity import Seat
 T = TypeVar("T")
 
 _mine = threading.local()
-"""How much longer than a thread itself its helpers have worked for it."""
+"""Per thread, `helped_s`: the total CPU time by which its helpers have outlasted it."""
 
 
 def worked_s() -> float:
-    """Give seconds of processor time that the calling thread's work has needed: its own, and what helpers
-    did after it had done its part."""
+    """Return the calling thread's CPU time, plus the time by which its helpers have outlasted it."""
     return time.thread_time() + float(getattr(_mine, "helped_s", 0.0))
 
 
 Done = Callable[[Any, Exception | None], None]
-"""Called in the scanning thread with the result, or with what the work failed with."""
+"""Called in the scan thread with the result or the exception."""
 
 
 class ScanThreads:
-    """Threads that take work in the order of its submission.
-
-    Parameters
-    ----------
-    n : int
-        How many there are, and so how much work is done at once.
-    name : str, optional
-    """
+    """A pool of `n` threads that start work in submission order."""
 
     def __init__(self, n: int, name: str = "crescando-scan") -> None:
         self._work: SimpleQueue[tuple[Callable[[], Any], Done] | None] = SimpleQueue()
@@ -62,11 +53,11 @@ class ScanThreads:
         return self._background
 
     def submit(self, work: Callable[[], Any], done: Done) -> None:
-        """Have work done, and be told; after `close` neither happens."""
+        """Queue work and its callback. Neither runs after `close`."""
         self._work.put((work, done))
 
     def close(self, timeout_s: float) -> None:
-        """Drop what waits, and join the threads when they have done what they are at."""
+        """Drop the queued work and join the threads once they finish their current work."""
         self._is_closed = True
         for _ in self._threads:
             self._work.put(None)
@@ -83,30 +74,21 @@ class ScanThreads:
             work, done = item
             try:
                 result = work()
-            except Exception as error:  # noqa: BLE001  # Whatever it is, the owner of the work is told.
+            except Exception as error:  # noqa: BLE001  # Passed to the callback.
                 done(None, error)
             else:
                 done(result, None)
-            # Between two cycles the thread must not keep the last one's rows alive.
+            # An idle thread must not keep the last cycle's rows alive.
             del item, work, done
             result = None
 
 
 class Team:
-    """A thread and its helpers, as `engine.parallel.Workers`.
+    """An `engine.parallel.Workers` that runs `width` tasks at once: in the caller and ``width - 1`` helper
+    threads.
 
-    Whoever hands tasks over does them too, and waits only for those that a helper
-    has begun: a helper that does not get a core delays nobody. Any number of
-    threads may hand tasks over.
-
-    Parameters
-    ----------
-    width : int
-        How many tasks are done at once; there is one helper less.
-
-    Attributes
-    ----------
-    width : int
+    The caller waits only for tasks that a helper has begun, so a helper that gets no CPU causes no delay.
+    Several threads may call `run` concurrently.
     """
 
     def __init__(self, width: int) -> None:
@@ -124,7 +106,7 @@ class Team:
         self._dismiss = weakref.finalize(self, _dismiss, self._jobs, len(self._helpers))
 
     def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
-        """Do tasks and give their results, in order."""
+        """Run the tasks and return their results in order."""
         if len(tasks) == 1 or not self._helpers:
             return [task() for task in tasks]
         job = _Job(tasks)
@@ -140,7 +122,7 @@ class Team:
         return results
 
     def close(self, timeout_s: float) -> None:
-        """End the helpers; who hands tasks over later does them alone."""
+        """Stop the helpers. Later calls of `run` use the calling thread only."""
         helpers, self._helpers = self._helpers, []
         self._dismiss()
         end_s = time.monotonic() + timeout_s
@@ -149,14 +131,14 @@ class Team:
 
 
 def _help(jobs: SimpleQueue[_Job[Any] | None], seats: list[Seat]) -> None:
-    # Knows no team, so that one which nobody has any more ends.
+    # Holds no reference to the pool, so that an unreferenced pool is finalised and stops its helpers.
     seat = Seat()
     seats.append(seat)
     seat.rest()
     while (job := jobs.get()) is not None:
         seat.take()
         job.work()
-        # A helper that waits must not keep the last scan's rows alive.
+        # An idle helper must not keep the last scan's rows alive.
         del job
         seat.rest()
 
@@ -167,7 +149,7 @@ def _dismiss(jobs: SimpleQueue[_Job[Any] | None], n_helpers: int) -> None:
 
 
 class _Job(Generic[T]):
-    """Tasks that several threads take one by one."""
+    """A list of tasks that several threads claim one at a time."""
 
     def __init__(self, tasks: Sequence[Callable[[], T]]) -> None:
         self._tasks = tasks
@@ -175,23 +157,23 @@ class _Job(Generic[T]):
         self._results: dict[int, T] = {}
         self._errors: dict[int, BaseException] = {}
         self.longest_s = 0.0
-        """Processor time of whoever has worked longest on it."""
+        """The highest CPU time that any thread has spent on the job."""
         self._done: SimpleQueue[None] = SimpleQueue()
 
     def work(self) -> None:
-        """Do tasks until none is left that nobody has begun."""
+        """Run tasks until all have been claimed."""
         begin_s = time.thread_time()
         while (place := next(self._places)) < len(self._tasks):
             try:
                 self._results[place] = self._tasks[place]()
-            except BaseException as error:  # noqa: BLE001  # Raised again in the thread that waits.
+            except BaseException as error:  # noqa: BLE001  # Re-raised in the calling thread.
                 self._errors[place] = error
-            # Of two who write at once one is lost: a time is a guess for the next cycle.
+            # A race may lose an update, which is harmless: the time is only an estimate for later cycles.
             self.longest_s = max(self.longest_s, time.thread_time() - begin_s)
             self._done.put(None)
 
     def results(self) -> list[T]:
-        """Wait for all tasks and give what they gave."""
+        """Wait for all tasks; return their results, or raise the exception of the first that failed."""
         for _ in self._tasks:
             self._done.get()
         if self._errors:

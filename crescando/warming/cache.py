@@ -1,7 +1,7 @@
 """The directory that holds the compiled kernels.
 
-The file ``ready`` lists what was compiled and a checksum of every file. A process loads the kernels only
-if that list holds, because numba would otherwise compile the missing ones in the calling process.
+The file ``ready`` lists what was compiled and a checksum of every file. A process loads the kernels only if
+all checksums match, because numba would otherwise compile the missing ones in the calling process.
 """
 
 from __future__ import annotations
@@ -66,7 +66,7 @@ def is_ready(place: Path) -> bool:
 
 
 def discard_damaged(place: Path) -> None:
-    """Remove the files that numba would fail to read, and the claim that the cache is complete."""
+    """Remove the files that numba would fail to read, and the ``ready`` file."""
     _, checksums = _read_manifest(place)
     for name, checksum in checksums.items():
         if _checksum(place / name) != checksum:

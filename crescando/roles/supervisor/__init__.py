@@ -1,5 +1,5 @@
-"""The super: failure detection, repair and balancing.
+"""The supervisor: failure detection, repair and balancing.
 
-Entry point: `core.Super`.
+Entry point: `core.Supervisor`.
 Reading order: core, repair, balancing, history, load_expiry.
 """

@@ -1,11 +1,13 @@
-"""When a super has the ring evened out by load: seldom, and only if much is gained.
+"""Decide when a supervisor rebalances the ring automatically; by default it never does.
 
-Rules of the file: only the first super in name does it, only while the ring is
-whole and nothing is under way, and only as its policy says; by default never. It
-weighs the ring by asking one owner of each range, and forgets a weighing during
-which the layout has changed. A move must make the heaviest process lighter by a
-certain share: what one move has gained the next one does not take back, and who
-is heaviest by little stays so.
+At each interval the supervisor asks one replica of each key range for its size, then proposes at most one
+move.
+
+Invariants:
+
+- Only the first supervisor in name order balances, and only while the ring is healthy and not changing.
+- Sizes are discarded if the layout changed while they were collected.
+- A move must shrink the largest process by a minimum fraction, so that moves do not oscillate.
 """
 
 from __future__ import annotations
@@ -61,37 +63,25 @@ D = TypeVar("D", bound=Config, contravariant=True)
 
 
 class Balancer(Protocol[D]):
-    """What to weigh, and what to do about it, as functions of the configuration."""
+    """The routing-specific part of balancing, as pure functions of the Config."""
 
     def ranges(self, config: D, /) -> Mapping[ProcessId, tuple[KeyRange, ...]]:
-        """Give what whom is to be asked for; nothing while the ring is not whole, or changes."""
+        """Return the key ranges to measure on each process; none while the ring is degraded or changing."""
         ...
 
     def layout(self, config: D, /) -> Any:
-        """Give a value that stays the same as long as the weights mean what they meant."""
+        """Return a value that changes whenever measured sizes become invalid."""
         ...
 
     def move(
         self, config: D, weights: Mapping[KeyRange, tuple[int, int]], /, *, gain: float, rows_min: int
     ) -> Reconfigure | None:
-        """Give the move that evens out the ring, if there is one that is worth it."""
+        """Return a worthwhile move, if there is one, given the (rows, bytes) of each key range."""
         ...
 
 
 class Balancing(Generic[C]):
-    """One super's part in it.
-
-    Parameters
-    ----------
-    me : ProcessId
-    balancer : Balancer
-    policy : BalancingPolicy
-
-    Attributes
-    ----------
-    proposed : int
-        Moves that were found worth it.
-    """
+    """One supervisor's balancing rounds. `proposed` counts the moves that they have found."""
 
     def __init__(self, me: ProcessId, balancer: Balancer[C] | None, policy: BalancingPolicy) -> None:
         self.me = me
@@ -105,7 +95,7 @@ class Balancing(Generic[C]):
         self._weights: dict[KeyRange, tuple[int, int]] = {}
 
     def look(self, config: C, supers: Collection[ProcessId], now_s: float) -> list[tuple[ProcessId, Weigh]]:
-        """Give the questions to be asked now; called every so often."""
+        """Begin a round if one is due, and return its size requests. Called periodically."""
         if self._balancer is None or not self.policy.is_on or not supers or min(supers) != self.me:
             self._next_s = None
             return []
@@ -121,7 +111,7 @@ class Balancing(Generic[C]):
         return [(process, Weigh(self._request, ranges)) for process, ranges in sorted(self._asked.items())]
 
     def take(self, config: C, peer: ProcessId, answer: Weighs) -> Reconfigure | None:
-        """Take an answer; with the last one gives what is to be done, if anything is."""
+        """Record a reply. After the last one of a round, return the move to propose, if any."""
         ranges = self._asked.get(peer, ())
         if answer.request != self._request or len(answer.weights) != len(ranges) or not ranges:
             return None

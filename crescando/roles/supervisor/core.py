@@ -1,19 +1,19 @@
-"""The super role: looks after storage, client and other super processes, and votes on failures.
+"""The supervisor's core, which monitors storage processes, clients and other supervisors and votes on
+failures.
 
-Rules of the file: a super never acts alone; it casts a vote, which takes
-effect at the position where a majority of the supers has voted (the routing
-configuration counts). Silence is measured from the last sign of life on the
-monotonic clock. A lost session alone starts a probe; a refused one means that
-nobody is there any more, if somebody was: who has never been heard may be about to start.
-Clients ask for their sessions themselves, since nobody can reach them over a
-network, and learn with each ping which supers there are. One that lives but owes
-the leader confirmations for too long is voted upon too, and no sign of life takes
-that vote back while it does.
+It receives the configuration messages in the log. From these it learns the members, records events
+(`history`), repairs and rebalances the ring (`repair`, `balancing`) and expires abandoned loads
+(`load_expiry`).
 
-A super follows the order by delivery. From that it knows whom to look after and
-what happened (`history`), has the ring healed and evened out (`healing`,
-`balancing`), and ends loads that nobody looks after (`orphans`); of the router that leads it
-asks only who lags.
+Invariants:
+
+- A supervisor only votes. A process is declared failed at the log position where a majority has voted.
+- It suspects a process that has not responded for `suspicion_s` on the monotonic clock, or that responded
+  once and now refuses connections. One that has never responded may still be starting. A lost connection only
+  starts a probe.
+- It also suspects a process whose confirmations the leader reports as overdue. A response withdraws a vote
+  unless the process is still lagging.
+- Clients open their own connections, because they do not listen. Each ping lists the supervisors for them.
 """
 
 from __future__ import annotations
@@ -41,7 +41,7 @@ from crescando.types import ProcessId
 
 @dataclass(frozen=True, slots=True)
 class SuperTiming:
-    """Failure detection timing of one super. Times are in seconds.
+    """Failure detection timing of one supervisor. Times are in seconds.
 
     Parameters
     ----------
@@ -65,7 +65,7 @@ class SuperTiming:
 
 @dataclass(slots=True)
 class _Watched:
-    """What is known of one process."""
+    """The failure detector's state for one process."""
 
     heard_s: float
     refusals: int = 0
@@ -79,27 +79,14 @@ class _Watched:
 C = TypeVar("C", bound=StoreConfig)
 
 Observe = Callable[[C, Message, C], tuple[Happening, ...]]
-"""Says what a message did, given the configuration before and after it."""
+"""Returns the events that a message caused, given the Config before and after it."""
 
 
 class Super(Generic[C]):
-    """One super process's core.
+    """The core of one supervisor process.
 
-    Parameters
-    ----------
-    me : ProcessId
-    multicast : Multicast
-    config : Config or None
-        The configuration before the first message; None for one that joins.
-    config_type : type
-    observe : callable
-        Gives what a message did, to be told to whoever asks.
-    healer : Healer, optional
-        Omitted, like `balancer`, for a Config that cannot move data.
-    healing : HealingPolicy
-    balancer : Balancer, optional
-    balancing : BalancingPolicy
-    timing : SuperTiming
+    `config` is the initial Config, or None for a supervisor that joins later. `healer` and `balancer` are
+    omitted for a Config that cannot move data.
     """
 
     def __init__(
@@ -138,21 +125,21 @@ class Super(Generic[C]):
 
     @property
     def full(self) -> tuple[ProcessId, ...]:
-        """The storage processes that hold more than their watermarks allow, as far as it has heard."""
+        """The storage processes that last reported being above their memory watermark."""
         return tuple(process for process, watched in self._watched.items() if watched.is_full)
 
     @property
     def n_watched(self) -> int:
-        """How many processes it looks after."""
+        """The number of monitored processes."""
         return len(self._watched)
 
     @property
     def n_silent(self) -> int:
-        """How many of them have no session with it."""
+        """The number of monitored processes without a connection."""
         return len(self._watched.keys() - self._sessions)
 
     def has_heard(self, process: ProcessId) -> bool:
-        """Say whether a process has ever given a sign of life, since it became a member."""
+        """Return whether a process has answered a ping since it became a member."""
         return process in self._watched and self._watched[process].was_heard
 
     # Inputs.
@@ -168,7 +155,7 @@ class Super(Generic[C]):
         if peer in self._watched:
             watched = self._watched[peer]
             watched.is_connected, watched.refusals = True, 0
-            # A probe, not a sign of life: only an answer is one.
+            # A connection does not prove that the process is alive; only its reply does.
             self._ping(peer, now_s)
         else:
             self.multicast.on_connected(peer, now_s)
@@ -188,16 +175,16 @@ class Super(Generic[C]):
             watched = self._watched[peer]
             watched.refusals += 1
             if not watched.is_accused:
-                # Nobody answers there: find out soon whether that was a moment's matter.
+                # Probe again soon, in case the refusal was transient.
                 self._ping_at_s = min(self._ping_at_s, now_s + self.timing.probe_s)
         else:
             self.multicast.on_refused(peer, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Supers execute nothing."""
+        """Do nothing; a supervisor has no slow work."""
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take a message of a router or a watched process."""
+        """Handle a message from a router or a monitored process."""
         match message:
             case Ping():
                 self._out.send.append((peer, Pong(message.sent_s)))
@@ -221,7 +208,7 @@ class Super(Generic[C]):
                 self.multicast.on_message(peer, message, now_s)
 
     def flush(self, now_s: float) -> Output:
-        """Ping, judge silence, and send."""
+        """Apply delivered messages, run the checks that are due and return the output."""
         for event in self.multicast.take_events():
             if isinstance(event, ExpelledEvent):
                 self._out.stop = self.following.expel(event)
@@ -256,17 +243,17 @@ class Super(Generic[C]):
         )
         return out
 
-    # Looking after processes.
+    # Monitoring.
 
     def _watch(self, processes: Iterable[ProcessId], now_s: float) -> None:
         for process in processes:
             if process not in self._watched and process != self.me:
-                # A client's session may be older than the news that it is a member.
+                # A client may connect before its join is delivered here.
                 self._watched[process] = _Watched(now_s, is_connected=process in self._sessions)
                 self._connect(process)
 
     def _connect(self, process: ProcessId) -> None:
-        # Of two supers the first in name asks, so that they share one session.
+        # Of two supervisors, the first in name order connects, so that they share one connection.
         if process.role != "client" and (process.role != self.me.role or process > self.me):
             self._out.connect.append(process)
 
@@ -275,14 +262,14 @@ class Super(Generic[C]):
         self._out.send.append((process, Ping(now_s, *there)))
 
     def _follow(self, part: Delivery, now_s: float) -> None:
-        """Take delivered configuration messages; supers are sent no others."""
+        """Apply delivered configuration messages, the only kind that supervisors receive."""
         for index in range(len(part)):
             if part.kind.item(index) == CONFIG:
                 self._take(part, index)
         self._look_at_members(now_s)
 
     def _take(self, part: Delivery, index: int) -> None:
-        """Follow a configuration message, and remember what it did."""
+        """Apply one configuration message and record its events."""
         message, before = self.following.take(part, index)
         at, self._has_news = self.following.position, True
         if message.sender == self.me:
@@ -305,7 +292,7 @@ class Super(Generic[C]):
         self._storages = tuple(sorted(process for process in members if process.role == "storage"))
         self._watch(sorted(members), now_s)
         if (self._supers, self._storages) != before:
-            # Clients need sessions with a newcomer before it answers them.
+            # Notify clients at once, since they must connect to a new member before it can send them results.
             for process, watched in self._watched.items():
                 if process.role == "client" and watched.is_connected:
                     self._ping(process, now_s)
@@ -318,7 +305,7 @@ class Super(Generic[C]):
             configure(self.multicast, self.me, Trust(peer))
 
     def _on_lagging(self, lagging: tuple[ProcessId, ...]) -> None:
-        """Take what the leader says of those that owe it confirmations."""
+        """Vote against the processes whose confirmations the leader reports as overdue."""
         for process, watched in self._watched.items():
             watched.is_lagging = process in lagging
             if watched.is_lagging:
@@ -336,7 +323,7 @@ class Super(Generic[C]):
             configure(self.multicast, self.me, Suspect(process))
 
     def _forgive_own_pause(self, now_s: float) -> None:
-        """Do not hold a pause of this very process against those it watches."""
+        """Extend all timeouts by the time for which this process was itself paused."""
         overdue_s = now_s - self._ping_at_s if self._ping_at_s else 0.0
         if overdue_s > self.timing.ping_s:
             for watched in self._watched.values():
@@ -355,10 +342,10 @@ class Super(Generic[C]):
             if is_silent or is_gone:
                 self._accuse(process, watched)
 
-    # Healing.
+    # Repair.
 
     def _heal(self, now_s: float) -> None:
-        """Have the ring healed, if that is for this super to do now."""
+        """Submit a repair if one is needed and it is this supervisor's turn."""
         self._has_news = False
         avoided = frozenset(
             process

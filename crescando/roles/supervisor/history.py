@@ -1,11 +1,12 @@
-"""What a super remembers of the cluster, and those who want to be told.
+"""Keep a supervisor's recent cluster events, and answer clients' long-poll `Watch` requests.
 
-Rules of the file: events are kept in the order of their positions, and the
-oldest are forgotten; from when on they are known is said with every answer, so
-that whoever asks knows whether it missed any. A question is answered once, with
-some events or with the news that some are forgotten; until then it waits. All
-events of a position are told together: whoever goes on behind a position, here
-or at another super, misses none and is told none twice.
+Invariants:
+
+- Events are kept in log order and the oldest are dropped. Each reply states where the history begins, so a
+  client can detect a gap.
+- A request waits until there are events or a gap to report, and is answered once.
+- A reply holds all events of a log position or none, so a client can resume at any supervisor without missing
+  or repeating an event.
 """
 
 from __future__ import annotations
@@ -18,25 +19,17 @@ from crescando.routing.happenings import Event, Happening
 from crescando.types import NO_POSITION, ProcessId
 
 EVENTS_MAX = 4096
-"""Events that are remembered."""
+"""Maximum number of retained events."""
 
 TOLD_MAX = 256
-"""Events told at a time, as long as one position has no more."""
+"""Maximum number of events per reply, exceeded only to complete a log position."""
 
 WATCHERS_MAX = 1024
-"""Questions that may wait; of more the oldest are answered with nothing, and may be asked again."""
+"""Maximum number of waiting requests. Beyond it the oldest gets an empty reply and may be repeated."""
 
 
 class History:
-    """The newest events, and who waits for more.
-
-    Attributes
-    ----------
-    since : int
-        All events behind this position are here.
-    upto : int
-        The position up to which everything is.
-    """
+    """The events at log positions after `since` and up to `upto`, and the requests that wait for more."""
 
     def __init__(self) -> None:
         self.since: int = NO_POSITION
@@ -46,12 +39,12 @@ class History:
         self._due: dict[ProcessId, None] = {}
 
     def begin(self, position: int) -> None:
-        """Know what happens behind a position, that of the own join."""
+        """Start the history at the position of this supervisor's join."""
         self.since = self.upto = position
         self._due.update(dict.fromkeys(self._watching))
 
     def add(self, position: int, happenings: Iterable[Happening]) -> None:
-        """Take what a message did; called for each one, in order."""
+        """Record the events of a message. Called for every configuration message, in log order."""
         self.upto = position
         n = len(self._events)
         self._events.extend(Event(position, what) for what in happenings)
@@ -63,7 +56,7 @@ class History:
             self._events.popleft()
 
     def watch(self, peer: ProcessId, question: Watch) -> None:
-        """Take a question; it takes the place of an earlier one of the same asker."""
+        """Register a request, replacing an earlier one from the same peer."""
         self._watching.pop(peer, None)
         self._watching[peer] = question
         self._due[peer] = None
@@ -71,12 +64,12 @@ class History:
             self._due[next(iter(self._watching))] = None
 
     def end_session(self, peer: ProcessId) -> None:
-        """Forget what somebody asked who has gone."""
+        """Forget the request of a peer that has disconnected."""
         self._watching.pop(peer, None)
         self._due.pop(peer, None)
 
     def answers(self) -> Iterator[tuple[ProcessId, Watched]]:
-        """Give the answers that are due."""
+        """Yield the replies that are due."""
         due, self._due = self._due, {}
         for peer in due:
             question = self._watching[peer]
@@ -89,7 +82,7 @@ class History:
                 yield peer, Watched(question.request, self.since, upto, events)
 
     def _after(self, position: int) -> tuple[Event, ...]:
-        """Give the first events behind a position, whole positions only."""
+        """Return the first events after a position, without splitting those of one position."""
         found: list[Event] = []
         for event in self._events:
             if event.position <= position:

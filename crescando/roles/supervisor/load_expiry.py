@@ -1,8 +1,10 @@
-"""Which atomic loads a super ends, since whoever began them has let their lease run out.
+"""Decide when a supervisor ends a bulk load whose lease has expired.
 
-Rules of the file: a lease is counted from the moment at which this super learned that it began, on
-its own clock, so never too short. The first super in name ends a load; each other one so much later than the
-one before it. The order refuses the end of a load that was renewed meanwhile, or has ended.
+Invariants:
+
+- A lease runs on this supervisor's clock from the delivery of its start or renewal, so it is never cut short.
+- Supervisors act in name order, each one a fixed delay after the previous one.
+- The Config refuses to expire a load that has since been renewed or ended.
 """
 
 from __future__ import annotations
@@ -16,24 +18,14 @@ from crescando.routing.store import StoreConfig
 from crescando.types import LoadId, ProcessId
 
 AGAIN_S = 5.0
-"""When the end of a load is ordered again, if nothing has come of it."""
+"""Delay before an expiry that had no effect is submitted again."""
 
 
 class Orphans:
-    """One super's part in ending loads.
+    """One supervisor's timers for the leases of open loads.
 
-    Parameters
-    ----------
-    me : ProcessId
-    delay_s : float
-        How much longer each super waits than the one before it in name.
-
-    Attributes
-    ----------
-    wake_at_s : float or None
-        When the next lease is over.
-    n_expired : int
-        Ends that it has ordered.
+    `delay_s` is how much longer each supervisor waits than the previous one. `n_expired` counts the expiries
+    submitted.
     """
 
     def __init__(self, me: ProcessId, delay_s: float) -> None:
@@ -43,10 +35,10 @@ class Orphans:
         self._delay_s = delay_s
         self._loads: Loads | None = None
         self._over_s: dict[tuple[LoadId, int], float] = {}
-        """When the lease of each open load is over, by how often it was renewed."""
+        """When each lease expires, by load and renewal count."""
 
     def look(self, config: StoreConfig, supers: Sequence[ProcessId], now_s: float) -> list[ExpireLoad]:
-        """Give what is to be ordered now."""
+        """Return the expiries to submit now."""
         loads = config.loads
         if loads is not self._loads:
             self._loads = loads

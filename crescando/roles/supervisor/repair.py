@@ -1,13 +1,14 @@
-"""When a super has the ring healed: one at a time, and not all supers at once.
+"""Decide when a supervisor submits a repair of the ring after a storage process has failed.
 
-Rules of the file: what a cure is follows from the delivered configuration alone
-(see `Healer`), and the order refuses every one that was planned for another; so
-that nothing here has to be right for the ring to be. What is decided here is who
-acts: the first super in name at once, each other one so much later than the one
-before it, should those have failed. Nobody has more than one cure on its way, and
-after a refusal there is a pause, so that two who see different things do not
-argue for ever. A cure that was begun and dropped is tried again after a while, and
-later each time. A cure that is not needed any more is simply not there.
+A `Healer` plans the repair from the delivered Config, and the Config refuses a plan that was made for another
+ring. Correctness therefore does not depend on the timing chosen here.
+
+Invariants:
+
+- Supervisors act in name order, each one a fixed delay after the previous one, in case that has failed.
+- A supervisor has at most one repair in flight. It pauses after a refusal, so that supervisors with different
+  views do not compete forever.
+- A repair that began and was dropped is retried with exponential backoff, as long as it is needed.
 """
 
 from __future__ import annotations
@@ -23,14 +24,14 @@ from crescando.routing.control import Reconfigure
 from crescando.types import ProcessId
 
 ACTIONS = ("replace", "shrink", "wait")
-"""What may become of a position whose process has failed."""
+"""The ways to handle the ring position of a failed process; see `HealingPolicy`."""
 
 
 TRIED_MAX = 1024
-"""Transformations of which it is remembered how often they have begun."""
+"""Maximum number of ring changes whose attempts are counted."""
 
 RETRY_S_MAX = 60.0
-"""The longest pause before a cure that was dropped is tried again."""
+"""Maximum backoff before a dropped repair is retried."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -44,7 +45,7 @@ class HealingPolicy:
         the same, but removes the position if no standby appears within ``shrink_after_s``, unless that
         would leave fewer processes than replicas. ``wait`` leaves the repair to an administrator.
     delay_s : float
-        Delay between the repair attempts of successive supers, in name order.
+        Delay between the repair attempts of successive supervisors, in name order.
     shrink_after_s : float
         Time that the ``shrink`` action waits for a standby.
 
@@ -72,10 +73,10 @@ D = TypeVar("D", bound=Config, contravariant=True)
 
 
 class Healer(Protocol[D]):
-    """What is wrong with a ring and what may be done about it, as functions of the configuration."""
+    """The routing-specific part of repair, as pure functions of the Config."""
 
     def wounded(self, config: D, /) -> frozenset[ProcessId]:
-        """Give the failed processes that hold a position, and whose cure has not begun."""
+        """Return the failed processes that hold a ring position and whose repair has not begun."""
         ...
 
     def cure(
@@ -87,25 +88,14 @@ class Healer(Protocol[D]):
         avoided: frozenset[ProcessId],
         tried: Mapping[Hashable, int],
     ) -> Reconfigure | None:
-        """Give the next cure, if any wound can be healed; of several the one tried least often."""
+        """Return the possible repair that has been tried least often, if there is any."""
         ...
 
 
 class Healing(Generic[C]):
-    """One super's part in healing.
+    """Schedules one supervisor's repairs.
 
-    Parameters
-    ----------
-    me : ProcessId
-    healer : Healer
-    policy : HealingPolicy
-
-    Attributes
-    ----------
-    wake_at_s : float or None
-        When to look again if nothing happens before.
-    proposed, refused : int
-        Cures that it has submitted, and those that the order refused.
+    `proposed` counts the ring changes that it has submitted, and `refused` those that the Config refused.
     """
 
     def __init__(self, me: ProcessId, healer: Healer[C] | None, policy: HealingPolicy) -> None:
@@ -127,23 +117,16 @@ class Healing(Generic[C]):
 
     @property
     def is_idle(self) -> bool:
-        """Whether nothing that was submitted is still to be decided upon."""
+        """Whether no submitted change awaits a decision."""
         return self._open is None
 
     def look(
         self, config: C, supers: Collection[ProcessId], avoided: frozenset[ProcessId], now_s: float
     ) -> Reconfigure | None:
-        """Give the cure to be submitted now, if it is this super's turn; `submitted` must follow.
+        """Return the repair to submit now, if it is this supervisor's turn. The caller then calls
+        `on_submitted`.
 
-        Parameters
-        ----------
-        config : Config
-            As delivered so far.
-        supers : collection of ProcessId
-            Those that are members.
-        avoided : frozenset of ProcessId
-            Standbys that this super would not take.
-        now_s : float
+        `avoided` holds the storage processes that must not be chosen as replacements.
         """
         self.wake_at_s = None
         if self.policy.action == "wait" or self.me not in supers:
@@ -159,7 +142,7 @@ class Healing(Generic[C]):
         return self._cure
 
     def _plan(self, config: C, avoided: frozenset[ProcessId], now_s: float) -> None:
-        """Find out what would heal, unless that is known, and since when."""
+        """Plan the repair again if its inputs have changed, and note when a new one is due."""
         if self._healer is None:
             return
         is_new = config is not self._config or avoided != self._avoided
@@ -185,24 +168,26 @@ class Healing(Generic[C]):
             self._curable_s = now_s + (min(self.policy.delay_s * 2**n_tried, RETRY_S_MAX) if n_tried else 0.0)
 
     def submitted(self, number: int) -> None:
-        """Learn under which number the cure goes."""
+        """Record the message number of a submitted change."""
         self._open = number
         self.proposed += 1
 
     def began(self, transformation: Hashable) -> None:
-        """Learn that a change of the keyspace has begun, whoever wished it."""
-        # The one begun last is the last to be forgotten.
+        """Count an attempt at a ring change, whichever process requested it."""
+        # Reinsert the key, so that the least recently begun change is evicted first.
         self._tried[transformation] = self._tried.pop(transformation, 0) + 1
         if len(self._tried) > TRIED_MAX:
             del self._tried[next(iter(self._tried))]
 
     def delivered(self, number: int) -> None:
-        """Learn that the order has taken an own message."""
+        """Note that one of this supervisor's messages has been delivered."""
         if self._open is not None and number >= self._open:
             self._open = None
 
     def settle(self, upto: int, refused: Collection[int], now_s: float) -> None:
-        """Learn what is decided upon, and what was refused: somebody was faster, or something changed."""
+        """Note which messages are decided. A refusal means that another supervisor was faster or the ring
+        changed.
+        """
         if self._open is None:
             return
         if self._open in refused:

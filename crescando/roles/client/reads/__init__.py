@@ -1,5 +1,5 @@
-"""Reads that bypass the log.
+"""The client's reads that bypass the log.
 
-Entry point: `snapshot` and `basic`.
-Reading order: direct, snapshot, basic, retry.
+Entry point: `direct.DirectReads`.
+Reading order: direct, attempts, snapshot, basic, config_cache, latency, replica.
 """

@@ -1,8 +1,8 @@
-"""The layout as a client knows it: a hint that is checked by whoever it leads to (RB13 §6.7).
+"""Cache the routing Config in a client, for basic reads and bulk loads (RB13 §6.7).
 
-Rules of the file: a client is no destination of configuration messages, so that it learns of
-changes from refusals, from answers to others' questions, and by asking. Of two layouts that of the
-higher position is right. That it is out of date harms nothing but speed.
+Configuration messages are not delivered to clients, so the cache is updated from refusals and from the
+leader's replies. A stale Config costs only time, because storage processes check every request against their
+own.
 """
 
 from __future__ import annotations
@@ -13,29 +13,20 @@ from crescando.routing.ecast.messages import ConfigRequest
 from crescando.types import NO_POSITION, ProcessId
 
 ASK_S = 0.1
-"""How often the lead router is asked while there is reason to."""
+"""Minimum interval between Config requests to the leader."""
 
 
 class KnownLayout:
-    """The newest configuration that one client has heard of.
-
-    Parameters
-    ----------
-    me : ProcessId
-        The client.
-    config_type : type
-        Of the configuration.
+    """The newest Config that a client has received.
 
     Attributes
     ----------
     position : int
-        The position after which it was the configuration.
-    n_told : int
-        How often a router has told of one, newer or not.
-    reached : int
-        The highest position that one has told of.
-    wake_at_s : float or None
-        When to ask again.
+        The log position after which the Config was current.
+    n_replies : int
+        The number of Config replies from routers, including those that brought nothing new.
+    router_position : int
+        The highest log position in those replies.
     """
 
     def __init__(self, me: ProcessId, config_type: type[Config]) -> None:
@@ -51,18 +42,18 @@ class KnownLayout:
 
     @property
     def config(self) -> Config | None:
-        """The configuration, if it is one of which this client is a member."""
+        """The cached Config, or None unless this client is a member of it."""
         return self._config if self._config is not None and self._config.is_member(self.me) else None
 
     def answered(self, position: int, encoded: bytes) -> None:
-        """Hear a router's answer."""
+        """Record a router's reply."""
         self.take(position, encoded)
         self.n_told += 1
         self.reached = max(self.reached, position)
         self._is_wanted = False
 
     def take(self, position: int, encoded: bytes) -> None:
-        """Hear of a configuration after a position; one that is malformed is not heard."""
+        """Cache a Config if it is newer. Empty and malformed ones are ignored."""
         if not encoded:
             return
         if position > self.position:
@@ -73,11 +64,11 @@ class KnownLayout:
             self.position = position
 
     def want(self) -> None:
-        """Ask soon: what is known leads nowhere, or is none."""
+        """Request the Config again, because the cached one is missing or may be stale."""
         self._is_wanted = True
 
     def ask(self, now_s: float, lead: ProcessId | None) -> list[tuple[ProcessId, ConfigRequest]]:
-        """Give what to ask the lead router now, if anything."""
+        """Return the request to send to the leader now, if one is due."""
         self.wake_at_s = None
         if not self._is_wanted or lead is None:
             return []

@@ -1,7 +1,8 @@
-"""A client's reads that go around the order: snapshot and basic ones, and questions to one replica.
+"""Dispatch a client's out-of-band requests: snapshot reads, basic reads and requests to one process.
 
-Rules of the file: all of them are numbered in one series, and their answers by the same numbers
-below 0, so that nobody takes one for a message. Each kind keeps its own; here they are only told apart.
+The client core calls `DirectReads`, which passes each event to the reader concerned. All these requests share
+one number sequence. Their results carry the negated number, which distinguishes them from results of logged
+operations.
 """
 
 from __future__ import annotations
@@ -26,24 +27,14 @@ from crescando.types import ProcessId
 
 
 class DirectReads:
-    """The reads of one client that have no place in the order.
-
-    Parameters
-    ----------
-    me : ProcessId
-    limits : ClientLimits
-    config_type : type
-        Of the routing configuration.
+    """One client's reads that bypass the log.
 
     Attributes
     ----------
-    snapshots : SnapshotReader
-    basics : BasicReader
-    replicas : ReplicaReads
     numbers : iterator of int
-        Gives a number for whatever is asked outside the order, each once.
+        Numbers all out-of-band requests, from 1.
     is_active : bool
-        False if there are no snapshot or basic reads, so that `flush` has nothing to do.
+        False if there are no snapshot or basic reads, so that the core can skip `flush`.
     """
 
     def __init__(self, me: ProcessId, limits: ClientLimits, config_type: type[Config]) -> None:
@@ -54,33 +45,33 @@ class DirectReads:
         self.basics = BasicReader(me, numbers, limits, config_type)
 
     def __len__(self) -> int:
-        """How many have no outcome, questions to one replica apart."""
+        """Return the number of unfinished snapshot and basic reads."""
         return len(self.snapshots) + len(self.basics)
 
     def request(self, asked: Sequence[Waiting], behind: Behind) -> None:
-        """Take reads of one isolation, behind all others of it."""
+        """Queue reads that all have the same isolation level."""
         reads = self.basics if asked[0][1].isolation == "basic" else self.snapshots
         reads.request(asked, behind)
         self.is_active = True
 
     def hear(self, results: Results, now_s: float) -> None:
-        """Learn how long a process took to answer."""
+        """Update the timeouts and replica ranks from the arrival time of results."""
         self.basics.record_latency(results, now_s)
         self.snapshots.record_latency(results, now_s)
 
     def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
-        """Take the answers of many reads, none of which has parts; as `Runs.on_rows`."""
-        # Those of one kind come together; of the others each is looked at by itself.
+        """Complete reads from single-page results; return their events and the results left to the caller."""
+        # A page usually holds one isolation level. Results of the other level are left to the caller.
         return self._level_of(rows.number.item(0)).on_rows(rows)
 
     def find(self, number: int, at: int) -> InFlight | None:
-        """Give the open attempt that an answer at a position belongs to."""
+        """Return the read in flight for a result. All parts of a snapshot read must have one position."""
         if record := self.snapshots.find(number):
             return record if record.position in (-1, at) else None
         return self.basics.find(number)
 
     def finish(self, number: int) -> None:
-        """Forget an attempt whose read has its outcome."""
+        """Forget a read that has its outcome."""
         self._level_of(number).finish(number)
 
     def _level_of(self, number: int) -> RetryingReader:
@@ -89,23 +80,23 @@ class DirectReads:
     def on_refused(
         self, process: ProcessId, refused: ReadRefused | BasicRefused, now_s: float
     ) -> list[InFlight]:
-        """Give up refused attempts; gives those that must not be made again."""
+        """Retry refused reads; return those whose refusal is final."""
         self.basics.on_refused(process, refused, now_s)
         return self.snapshots.on_refused(refused, now_s) if isinstance(refused, ReadRefused) else []
 
     def end_session(self, peer: ProcessId, now_s: float) -> None:
-        """Learn that a session ended which may have carried questions or answers."""
+        """Retry the reads whose requests or results the connection may have carried."""
         self.snapshots.lose_session()
         self.basics.on_disconnected(peer, now_s)
 
     def take_some(self, tokens: Container[int]) -> tuple[list[int], list[InFlight]]:
-        """Forget reads that are called off; gives the tokens of those not sent, and open attempts."""
+        """Drop queued reads and return their tokens, with the reads in flight that the caller must fail."""
         unsent, attempts = self.snapshots.cancel(tokens)
         more_unsent, more_attempts = self.basics.cancel(tokens)
         return unsent + more_unsent, attempts + more_attempts
 
     def take_all(self) -> list[int]:
-        """Forget every read; gives their tokens."""
+        """Forget all reads and return their tokens."""
         return self.snapshots.take_all() + self.basics.take_all()
 
     def flush(
@@ -145,12 +136,12 @@ class DirectReads:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When an attempt is given up or made again."""
+        """The time of the next timeout or retry."""
         return earliest(self.snapshots.wake_at_s, self.basics.wake_at_s)
 
 
 def basic_apart(asked: Collection[Waiting]) -> tuple[list[Waiting], list[Waiting]]:
-    """Give the basic reads, which storage processes answer for a while without a majority, and the rest."""
+    """Split requests into basic reads, which can outlast a loss of quorum, and the others."""
     others = [each for each in asked if each[1].isolation != "basic"]
     basic = [each for each in asked if each[1].isolation == "basic"] if len(others) < len(asked) else []
     return basic, others

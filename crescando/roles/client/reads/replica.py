@@ -1,4 +1,4 @@
-"""A client's questions to exactly one process, which go around the order and are never sent again."""
+"""Track a client's out-of-band requests to one named process. They are never retried."""
 
 from __future__ import annotations
 
@@ -13,24 +13,18 @@ from crescando.roles.client.tracking.records import Completion
 from crescando.types import Position, ProcessId
 
 Answer = CopiesTold | Explains | PinAnswered | Retires | Watched | Weighs
-"""What answers a question that is no read."""
+"""The replies to requests other than `ReadReplica`, whose rows arrive as `Results`."""
 
 ANSWERS = get_args(Answer)
 
 
 def no_session(token: int, process: ProcessId) -> Completion:
-    """Tell that a process cannot be asked."""
+    """Return the failure of a request to a process that is not connected."""
     return Completion(token, error=CrescandoError(f"no connection to {process}; it may have failed"))
 
 
 class ReplicaReads:
-    """The replica reads of one client; answers to them are numbered below 0.
-
-    Parameters
-    ----------
-    numbers : iterator of int
-        Gives numbers above 0 for what is asked outside the order, each once.
-    """
+    """One client's pending requests to single processes. Results carry the negated request number."""
 
     def __init__(self, numbers: Iterator[int]) -> None:
         self._numbers = numbers
@@ -40,33 +34,33 @@ class ReplicaReads:
         return len(self._open)
 
     def ask(self, token: int, process: ProcessId) -> int:
-        """Give the number of a question to a process."""
+        """Register a request and return its number."""
         request = next(self._numbers)
         self._open[request] = (token, process)
         return request
 
     def answered(self, message: Answer) -> list[Completion]:
-        """Give what the answer to a question ends."""
+        """Return the completion of the request that a reply answers, if it is still pending."""
         token = self.take(-message.request)
         outcome = message.explanation if isinstance(message, Explains) else message
         return [] if token is None else [Completion(token, outcome=outcome)]
 
     def is_open(self, number: int) -> bool:
-        """Say whether an answer is to one of these."""
+        """Return whether a result's number belongs to a pending request."""
         return -number in self._open
 
     def complete(self, number: int, at: int, whole: Sequence[Piece | Groups]) -> Completion:
-        """Give what an answer says, which is wholly there."""
+        """Return the completion of a replica read whose pages have all arrived."""
         token, _ = self._open.pop(-number)
         pieces = tuple(piece for piece in whole if isinstance(piece, Piece))
         return Completion(token, outcome=ReadInParts(Position(at), pieces))
 
     def take(self, number: int) -> int | None:
-        """Give the token of the read that an answer ends, if it is one of these."""
+        """Forget the request to which a result's number belongs, if any, and return its token."""
         return self._open.pop(-number, (None, None))[0]
 
     def end(self, process: ProcessId, reason: str) -> list[Completion]:
-        """Wait for a process no more."""
+        """Fail all pending requests to a process."""
         ended = [request for request, (_, asked) in self._open.items() if asked == process]
         error = CrescandoError(f"{process} {reason}")
         return [Completion(self._open.pop(request)[0], error=error) for request in ended]

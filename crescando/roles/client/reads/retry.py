@@ -1,15 +1,8 @@
-"""How long an answer is waited for before the question is asked again.
+"""Estimate read latencies, to rank replicas and to set timeouts. Both affect speed only, not correctness.
 
-Rules of the file: a question that is asked again is work for the same processes once more, which
-a cluster that is slow has least room for; so whoever asks waits longer than answers take, whatever
-they take (Jacobson 1988, §2; Karn and Partridge 1987, §5): the mean and four times the deviation
-from it, and after one that was waited for in vain twice as long, until an answer tells more.
-
-How well storage processes answer one client, so that it asks others while one has too much to do.
-
-Rules of the file: nothing here decides what is right; every process that is named by the layout
-may be asked. What is known of a process is forgotten after a while in which it is not asked, since
-only asking would tell.
+A retry adds load to a cluster that may already be slow, so the timeout exceeds the observed latency: it is
+the mean plus four deviations, and doubles on expiry until the next sample (Jacobson 1988, §2; Karn and
+Partridge 1987, §5).
 """
 
 from __future__ import annotations
@@ -19,22 +12,28 @@ from dataclasses import dataclass
 from crescando.types import ProcessId
 
 GOOD, SLOW, AVOIDED, AWAY = range(4)
-"""Ranks: as good as others; much slower than the fastest; refused or silent lately; without a session."""
+"""Replica ranks, best first: normal; much slower than the fastest; recently refused or timed out; no
+connection.
+"""
 
 SLOW_FACTOR = 4.0
-"""So many times as long as the fastest one's answers take are much."""
+"""A replica is slow if its mean latency exceeds the fastest replica's by this factor."""
 
 SLOW_S = 0.02
-"""Answers that come within this time are never slow."""
+"""A mean latency up to this is never slow."""
 
 WEIGHT = 0.2
-"""What one more answer weighs against those before it."""
+"""Weight of a new sample in a replica's moving average."""
 
 FORGET_S = 1.0
-"""How long a process counts as slow after its last answer."""
+"""How long a replica's mean latency is valid after its last result. Only another read can show that it has
+recovered.
+"""
 
 AVOID_S, AVOID_S_MAX = 0.1, 3.0
-"""How long one is avoided that refused or kept silent; doubled each time until it answers."""
+"""Bounds of the time for which a replica is avoided after a refusal or timeout; it doubles until a result
+arrives.
+"""
 
 
 @dataclass(slots=True)
@@ -46,13 +45,13 @@ class _Standing:
 
 
 class Standings:
-    """What one client knows of the storage processes it has asked."""
+    """Ranks storage processes by how they have answered one client's basic reads."""
 
     def __init__(self) -> None:
         self._of: dict[ProcessId, _Standing] = {}
 
     def answered(self, process: ProcessId, took_s: float, now_s: float) -> None:
-        """Learn how long an answer took."""
+        """Record a latency sample and stop avoiding the process."""
         known = self._of.get(process)
         if known is None or now_s >= known.heard_s + FORGET_S:
             known = self._of[process] = _Standing(took_s)
@@ -60,15 +59,15 @@ class Standings:
         known.heard_s, known.avoid_s, known.avoided_until_s = now_s, AVOID_S, 0.0
 
     def avoid(self, process: ProcessId, now_s: float) -> None:
-        """Learn that a process refused or kept silent."""
+        """Avoid a process that refused a read or timed out."""
         known = self._of.setdefault(process, _Standing())
         if now_s >= known.avoided_until_s:
-            # What else it refuses meanwhile it refuses for the same reason.
+            # Further failures during this period have the same cause and do not extend it.
             known.avoided_until_s = now_s + known.avoid_s
             known.avoid_s = min(2 * known.avoid_s, AVOID_S_MAX)
 
     def rank(self, process: ProcessId, now_s: float) -> int:
-        """Say how good it is to ask a process that can be reached."""
+        """Return the rank of a connected process."""
         known = self._of.get(process)
         if known is None:
             return GOOD
@@ -83,23 +82,13 @@ class Standings:
 
 
 MEAN_OF, DEVIATION_OF = 1 / 8, 1 / 4
-"""What one more answer weighs against those before it."""
+"""Weights of a new sample in the moving mean and deviation."""
 
 DEVIATIONS = 4.0
 
 
 class Patience:
-    """What one client knows of how long answers of one kind take.
-
-    Parameters
-    ----------
-    least_s, most_s : float
-
-    Attributes
-    ----------
-    seconds : float
-        How long to wait for the next answer.
-    """
+    """A timeout, `seconds`, that follows the observed latency between `min_s` and `max_s`."""
 
     def __init__(self, least_s: float, most_s: float) -> None:
         self.least_s = least_s
@@ -109,7 +98,7 @@ class Patience:
         self._deviation_s = 0.0
 
     def answered(self, took_s: float) -> None:
-        """Learn how long an answer took."""
+        """Record a latency sample."""
         if self._mean_s is None:
             self._mean_s, self._deviation_s = took_s, took_s / 2
         off_s = took_s - self._mean_s
@@ -118,7 +107,7 @@ class Patience:
         self.seconds = self._bounded(self._mean_s + DEVIATIONS * self._deviation_s)
 
     def missed(self, waited_s: float) -> None:
-        """Learn that so long was waited in vain."""
+        """Raise the timeout to twice a wait that timed out."""
         self.seconds = max(self.seconds, self._bounded(2 * waited_s))
 
     def _bounded(self, seconds: float) -> float:
