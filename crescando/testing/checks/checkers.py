@@ -303,7 +303,7 @@ def _is_lost(
 
 
 def interpret(workload: Workload, appended: Appended) -> Step | None:
-    """Return the model step of a log entry, or None if it is neither a workload operation nor a load's end."""
+    """Return the model step of a log entry, or None if it does not concern the workload's rows."""
     message = appended.message
     shown = workload.shown.get((message.sender, message.number))
     if shown is not None or appended.destinations is None or message.kind is MessageKind.CONFIG:

@@ -335,7 +335,7 @@ def snapshot(subject: BroadcastSubject, seed: int) -> None:
 
 
 def _cut_off(group: Group, n: int) -> tuple[int, MemberProcess]:
-    """Decide `n` values while a follower is partitioned, then let it catch up; return `n` and the follower."""
+    """Decide `n` values while a follower is partitioned, then heal; return `n` and the follower."""
     group.propose_to_all(3)
     group.await_learned()
     leader = group.await_leader()

@@ -16,7 +16,7 @@ Target = Mapping[ProcessId, Scope] | str
 
 @dataclass(frozen=True, slots=True)
 class Decision:
-    """The result of one message. `after` is the next Config: the same object for data messages and refusals."""
+    """The result of one message. `after` is the next Config, unchanged for data messages and refusals."""
 
     target: Target
     suspects: frozenset[ProcessId]

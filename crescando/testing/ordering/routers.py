@@ -110,7 +110,7 @@ class RouterGroup:
         return max(known, key=lambda membership: membership.number, default=Membership(0, self.founders))
 
     def possible(self) -> list[tuple[ProcessId, ...]]:
-        """Return the members of every membership that is in effect on some router, or may come into effect."""
+        """Return the members of every membership that is or may come into effect on some router."""
         found: dict[tuple[ProcessId, ...], None] = {}
         for router in self.members():
             memberships = router.broadcast.memberships  # type: ignore[attr-defined]

@@ -337,7 +337,7 @@ class SimulatedCluster(World):
                 self._isolate(rng, fault)
 
     def _isolate(self, rng: random.Random, fault: Fault) -> None:
-        """Cut off the leader, a storage process and a client, long enough for the first two to be replaced."""
+        """Cut off the leader, a storage process and a client until the first two can be replaced."""
         leader = self.leader()
         storages = [p for p in self.alive("storage") if self.is_expendable(p)]
         if leader is None or not self.may_lose_router(leader) or not storages or not self.alive("client"):
@@ -382,7 +382,7 @@ class SimulatedCluster(World):
         return 2 * len(left) > self.spec.supers
 
     def is_expendable(self, process: ProcessId) -> bool:
-        """Return whether its ranges keep another live replica that is not at risk of being declared failed."""
+        """Return whether its ranges keep another live replica that is unlikely to be declared failed."""
         suspects = {process, *self.suspected(), *self._accused(), *self._out_of_reach()}
         able = {other for other in self.alive("storage") if other not in suspects}
         return all(

@@ -154,7 +154,7 @@ class MembershipScope(BroadcastScope):
             before = membership.members
 
     def at_rest(self, live: Mapping[ProcessId, Member], facts: Facts) -> Iterable[str]:
-        """Check that a leader with a quorum has learned its proposals and that its last change is in effect."""
+        """Check that a leader with a quorum has learned its proposals and completed its last change."""
         order = order_of(facts, self.genesis, self.alpha)
         for me, process in live.items():
             ballot, learned = process.broadcast.ballot, process.broadcast.learned

@@ -35,7 +35,7 @@ class State(NamedTuple):
 
     Attributes
     ----------
-    locals : tuple of int
+    local_states : tuple of int
         The number of each process's local state; negative if it is not running.
     queues : tuple of tuple of int
         The messages in flight on each directed link.
