@@ -100,7 +100,8 @@ class _Lockstep:
 
     def _set_arcs(self, arcs: Scope) -> None:
         self._arcs = arcs
-        self._call("set_arcs", arcs)
+        for engine in self._engines:
+            engine.set_arcs(arcs)
 
     def _execute(self, entries: Sequence[Entry]) -> None:
         _compare("execute()", *map(_facts, self._call("execute", entries)))
@@ -198,7 +199,7 @@ class _Lockstep:
         _compare("snapshot row counts", *([image.n_rows] for image in images))
         self._churn()
         self._set_arcs(_QUARTERS[2:])
-        shadows = self._call("beside", moved)
+        shadows = [engine.beside(moved) for engine in mains]
         # Each engine imports the other's snapshot, which checks the format in both directions.
         for shadow, image in zip(shadows, reversed(images), strict=True):
             for index in range(image.n_pieces):
