@@ -5,13 +5,10 @@ Rules of the file: nothing here looks at rows, so that all engines with an arc c
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
-from typing import NamedTuple
+from collections.abc import Callable
 
 import msgspec
-import numpy as np
 
-from crescando.engine.columns.sort_keys import I64
 from crescando.engine.statement.load_steps import (
     ATTEMPT_MAX,
     JOBS_MAX,
@@ -20,15 +17,11 @@ from crescando.engine.statement.load_steps import (
     NO_EPOCH,
     NUMBER_MAX,
     PARTITION_MAX,
-    Abort,
     Begin,
     Commit,
     CommittedJob,
-    LoadCount,
     LoadRecords,
     LoadRule,
-    LoadStep,
-    LoadWork,
     LoadWrite,
     OpenLoad,
     Publish,
@@ -36,29 +29,9 @@ from crescando.engine.statement.load_steps import (
     Stage,
 )
 from crescando.engine.validate import StaleShape, validate_load, validate_rows
-from crescando.engine.write_results import Rejection, Remark, Written
 from crescando.errors import StatementError
 from crescando.schema import TableSchema
-from crescando.types import AT_COMMIT, KeyRange
-
-_SHOWN = (
-    LoadCount.INSERTED,
-    LoadCount.REPLACED,
-    LoadCount.KEPT,
-    LoadCount.UPDATED,
-    LoadCount.DELETED,
-    LoadCount.MISSING,
-)
-_SEALED = (LoadCount.RESERVED, LoadCount.CLASHING, LoadCount.DUPLICATE)
-
-_TOLD: dict[type[LoadWork], tuple[LoadCount, ...]] = {
-    Begin: (LoadCount.STAGED,),
-    Stage: (LoadCount.STAGED,),
-    Commit: _SHOWN,
-    Publish: _SHOWN,
-    Seal: _SEALED,
-    Abort: (LoadCount.DISCARDED,),
-}
+from crescando.types import AT_COMMIT
 
 
 class Refused(Exception):  # noqa: N818  # An outcome, not a fault.
@@ -236,40 +209,3 @@ def part_of(partition: int, attempt: int) -> int:
 def place(chunk: int, row: int) -> int:
     """Give a chunk and a row of it as one number, by which rows ascend."""
     return chunk << 32 | row
-
-
-class Rejected(NamedTuple):
-    """How many rows of an arc were rejected, and the smallest of them."""
-
-    n_rows: int
-    smallest: Rejection
-
-
-def tell(
-    step: LoadStep, arcs: tuple[KeyRange, ...], affected: I64, rejected: Mapping[int, Rejected]
-) -> Written:
-    """Give what a step of a load did.
-
-    Parameters
-    ----------
-    step : LoadStep
-    arcs : tuple of KeyRange
-    affected : ndarray of int64, shape (len(LoadCount), n_arcs)
-    rejected : mapping of int to Rejected
-        By count and arc, at ``count * n_arcs + arc``.
-    """
-    counts = _TOLD[type(step.work)]
-    remarks = []
-    for write, count in enumerate(counts):
-        for arc in range(len(arcs)):
-            found = rejected.get(int(count) * len(arcs) + arc)
-            if found is not None:
-                remarks.append(Remark(write, arc, found.n_rows, found.smallest))
-    return Written(
-        np.full(len(counts), step.number),
-        np.full(len(counts), step.position),
-        np.array(counts, np.int64),
-        arcs,
-        affected[list(counts)].ravel(),
-        tuple(remarks),
-    )

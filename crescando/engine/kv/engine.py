@@ -98,7 +98,7 @@ class KvEngine:
     def take_in(self, piece: Piece) -> None:
         """Add a chunk transferred from another engine; see `Engine.take_in`."""
         if piece.records is not None:
-            self._loads.take(piece.records)
+            self._loads.restore(piece.records)
             return
         table = self._tables.get(piece.table)
         if table is None:

@@ -6,30 +6,24 @@ Rules of the file: the steps do exactly what their contract says, row after row;
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, Self
 
-import msgspec
-import numpy as np
-
-from crescando.engine.base import Failed, Piece
-from crescando.engine.digest import digest_columns
+from crescando.engine.base import Piece
 from crescando.engine.expressions.constants import as_value
 from crescando.engine.expressions.values import to_column
 from crescando.engine.kv.rows import Key, Row
 from crescando.engine.kv.table import KvTable, identity, lies_in, rank, reported
-from crescando.engine.load_state import Records, Refused, Rejected, check_stage, part_of, place, tell
+from crescando.engine.load_executor import LoadExecutor, StepCounts
+from crescando.engine.load_state import part_of, place
 from crescando.engine.statement.functions import Cause
 from crescando.engine.statement.load_steps import (
-    Abort,
     Begin,
     Commit,
     LoadCount,
-    LoadRecords,
     LoadRule,
-    LoadStep,
+    LoadWork,
     LoadWrite,
     OpenLoad,
     Publish,
@@ -39,12 +33,10 @@ from crescando.engine.statement.load_steps import (
 from crescando.engine.statement.partition import row_positions
 from crescando.engine.statement.shape import Column
 from crescando.engine.validate import validate_staged
-from crescando.engine.write_results import Rejection, Written
+from crescando.engine.write_results import Rejection
 from crescando.errors import InvariantError
 from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
-
-_ENCODER = msgspec.msgpack.Encoder(order="deterministic")
 
 _Place = tuple[int, int, int]
 """Of a staged row: its partition and attempt, its chunk and row, and its ring position."""
@@ -89,6 +81,11 @@ class HiddenRows:
         self.rows = {at: row for at, row in self.rows.items() if at in kept}
         self.hidden_keys = {at: key for at, key in self.hidden_keys.items() if at in kept}
 
+    def drop_losers(self, winners: Iterable[tuple[int, int]]) -> None:
+        """Keep only the rows of the winning (partition, attempt) pairs."""
+        parts = {part_of(*winner) for winner in winners}
+        self.keep(at for at in self.rows if at[0] in parts)
+
     def within(self, scope: Scope) -> list[_Place]:
         """Give the rows that lie in some ring ranges."""
         return [at for at in self.rows if lies_in(at[2], scope)]
@@ -104,48 +101,34 @@ class HiddenRows:
         return tuple(to_column(as_value(lists[i], kind)) for i, kind in self.kinds(schema))
 
 
-class _Shares:
-    """What one step did, arc by arc."""
+class _Shares(StepCounts):
+    """The counts of one load step, added a row at a time."""
 
-    def __init__(self, arcs: tuple[KeyRange, ...]) -> None:
-        self._arcs = arcs
-        self._affected = np.zeros((len(LoadCount), len(arcs)), np.int64)
+    def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
+        super().__init__(ranges)
         self._failures: dict[int, list[tuple[Any, Cause, Key]]] = {}
 
     def add(self, count: LoadCount, arc: int) -> None:
         self._affected[count, arc] += 1
 
     def reject(self, count: LoadCount, arc: int, key: Key, cause: Cause) -> None:
-        cell = int(count) * len(self._arcs) + arc
+        cell = int(count) * len(self._ranges) + arc
         self._failures.setdefault(cell, []).append((rank(key), cause, key))
 
-    def written(self, step: LoadStep) -> Written:
+    def _rejected(self) -> dict[int, tuple[int, Rejection]]:
         rejected = {}
         for cell, failures in self._failures.items():
             _, cause, key = min(failures, key=lambda failure: failure[:2])
-            rejected[cell] = Rejected(len(failures), Rejection(key, cause.text))
-        return tell(step, self._arcs, self._affected, rejected)
+            rejected[cell] = len(failures), Rejection(key, cause.text)
+        return rejected
 
 
-class KvLoads:
-    """The loads of one engine.
-
-    Parameters
-    ----------
-    tables : dict of int to KvTable
-        The engine's own.
-    """
+class KvLoads(LoadExecutor[KvTable, _Shares]):
+    """The loads of one key-value engine."""
 
     def __init__(self, tables: dict[int, KvTable]) -> None:
-        self._tables = tables
-        self._arcs: tuple[KeyRange, ...] = ()
-        self._records = Records()
+        super().__init__(tables, _Shares)
         self._hidden: dict[str, HiddenRows] = {}
-
-    @property
-    def n_open(self) -> int:
-        """How many are open."""
-        return len(self._records.loads)
 
     @property
     def n_rows(self) -> int:
@@ -157,45 +140,26 @@ class KvLoads:
         """How many values they have, their places included."""
         return sum(hidden.n_values for hidden in self._hidden.values())
 
-    def records(self) -> LoadRecords:
-        """Give what is known beside the rows."""
-        return self._records.state()
-
-    def set_arcs(self, arcs: tuple[KeyRange, ...]) -> None:
-        """Learn what the engine holds; drop the rows that lie elsewhere."""
-        self._arcs = arcs
-        if not arcs:
-            self.take(LoadRecords())
+    def set_arcs(self, ranges: tuple[KeyRange, ...]) -> None:
+        """Set the key ranges that the engine owns and drop the rows staged outside them."""
+        super().set_arcs(ranges)
         for hidden in self._hidden.values():
-            hidden.keep(hidden.within(arcs))
+            hidden.keep(hidden.within(ranges))
         self._reserve()
 
-    def take(self, records: LoadRecords) -> None:
-        """Take over what another engine knows; nothing is staged here."""
-        self._records.take(records)
+    def _clear_staged(self) -> None:
         self._hidden = {}
-        for load in records.loads:
-            self._hide(load)
 
-    def _hide(self, load: OpenLoad) -> None:
+    def _open(self, load: OpenLoad) -> None:
         schema = self._schema(load.begin.table)
         if schema is not None:
             given = [i for i in load.begin.columns if schema.column_by_id(i) is not None]
             self._hidden[load.begin.load] = HiddenRows(given, is_sealed=load.sealed_at >= 0)
 
-    def merge(self, other: KvLoads) -> None:
-        """Take over what the engine that is to be adopted has.
-
-        Raises
-        ------
-        InvariantError
-            If this one has arcs, and other records.
-        """
-        if not self._arcs:
-            self.take(other.records())
-        elif self.records() != other.records():
-            raise InvariantError("the shadow engine has not caught up: its load records differ")
-        for load, hidden in other._hidden.items():
+    def merge(self, shadow: Self) -> None:
+        """Take over the records and the staged rows of a shadow engine that is being adopted."""
+        super().merge(shadow)
+        for load, hidden in shadow._hidden.items():
             self._hidden[load].rows.update(hidden.rows)
             self._hidden[load].hidden_keys.update(hidden.hidden_keys)
 
@@ -212,10 +176,6 @@ class KvLoads:
             hidden.column_ids = [i for i in hidden.column_ids if schema.column_by_id(i) is not None]
         self._reserve()
 
-    def _schema(self, table: int) -> TableSchema | None:
-        found = self._tables.get(table)
-        return None if found is None else found.schema
-
     def _reserve(self) -> None:
         """Tell tables which keys must not be born."""
         for table in self._tables.values():
@@ -231,89 +191,63 @@ class KvLoads:
         key = tuple(row[table.schema.column(name).id] for name in table.schema.primary_key)
         return table.key_at(key, at[2])
 
-    def execute(self, step: LoadStep) -> Written | Failed:
-        """Execute a step."""
-        shares = _Shares(self._arcs)
-        if self._arcs:
-            try:
-                self._carry_out(step, shares)
-            except Refused as refused:
-                return Failed(step.number, step.position, step.scope, refused.kind, (), str(refused))
-            self._reserve()
-        return shares.written(step)
+    def _apply(self, work: LoadWork, position: int, counts: _Shares) -> None:
+        super()._apply(work, position, counts)
+        self._reserve()
 
-    def _carry_out(self, step: LoadStep, shares: _Shares) -> None:
-        work, records = step.work, self._records
-        if isinstance(work, Begin):
-            records.begin(work, step.position, self._schema(work.table))
-            self._hide(records.loads[work.load])
-        elif isinstance(work, Stage):
-            self._stage(work, step.position, shares)
-        elif isinstance(work, Abort):
-            records.loads.pop(work.load, None)
-            hidden = self._hidden.pop(work.load, None)
-            for at in () if hidden is None else hidden.rows:
-                shares.add(LoadCount.DISCARDED, self._arc_of(at))
-        else:
-            self._show(work, step.position, shares)
+    def _count_staged(self, begin: Begin, count: LoadCount, counts: _Shares) -> None:
+        for at in self._hidden[begin.load].rows:
+            counts.add(count, self._arc_of(at))
+
+    def _abort(self, begin: Begin, counts: _Shares) -> None:
+        if begin.load in self._hidden:
+            self._count_staged(begin, LoadCount.DISCARDED, counts)
+            del self._hidden[begin.load]
 
     def _arc_of(self, at: _Place) -> int:
-        return next(n for n, arc in enumerate(self._arcs) if arc.low <= at[2] <= arc.high)
+        return next(n for n, arc in enumerate(self._ranges) if arc.low <= at[2] <= arc.high)
 
-    def _stage(self, work: Stage, position: int, shares: _Shares) -> None:
-        load, schema = self._records.open(work.load, self._schema)
-        if load.sealed_at >= 0:
-            raise Refused("load", f"load {work.load!r} is sealed; nothing more can be staged")
-        check_stage(work, load.begin, schema)
-        table, hidden = self._tables[load.begin.table], self._hidden[work.load]
-        given = dict(zip(load.begin.columns, work.columns, strict=False))
-        positions = row_positions(schema, load.begin.columns, work.columns).tolist()
+    def _stage(self, begin: Begin, work: Stage, position: int, counts: _Shares) -> None:
+        table, hidden = self._tables[begin.table], self._hidden[begin.load]
+        schema = table.schema
+        given = dict(zip(begin.columns, work.columns, strict=False))
+        positions = row_positions(schema, begin.columns, work.columns).tolist()
         lists = {column_id: column.to_list() for column_id, column in given.items()}
         for row, ring in enumerate(positions):
             at = part_of(work.partition, work.attempt), place(work.chunk, row), ring
-            if not lies_in(ring, self._arcs):
+            if not lies_in(ring, self._ranges):
                 continue
             if at in hidden.rows:
-                shares.add(LoadCount.STAGED, self._arc_of(at))
+                counts.add(LoadCount.STAGED, self._arc_of(at))
                 continue
             values = {column_id: items[row] for column_id, items in lists.items()}
             key = self._key(table, values, at) or (position, row)
             cause = table.fault_of_given(values)
             if cause is not None:
-                shares.reject(LoadCount.STAGED, self._arc_of(at), reported(table.schema, key), cause)
+                counts.reject(LoadCount.STAGED, self._arc_of(at), reported(table.schema, key), cause)
                 continue
             hidden.rows[at] = values
             if not schema.primary_key:
                 hidden.hidden_keys[at] = key
-            shares.add(LoadCount.STAGED, self._arc_of(at))
+            counts.add(LoadCount.STAGED, self._arc_of(at))
 
-    def _show(self, work: Commit | Seal | Publish, position: int, shares: _Shares) -> None:
-        load, _ = self._records.to_end(work, self._schema)
-        table, hidden = self._tables[load.begin.table], self._hidden[work.load]
-        if isinstance(work, Seal) and load.sealed_at >= 0:
-            # Whoever sealed it was not told.
-            for at in hidden.rows:
-                shares.add(LoadCount.RESERVED, self._arc_of(at))
-            return
-        if not isinstance(work, Publish):
-            winners = {part_of(*winner) for winner in work.winners}
-            hidden.keep(at for at in hidden.rows if at[0] in winners)
-        if isinstance(work, Seal):
-            self._seal(table, hidden, shares)
-            self._records.seal(load, position)
-            return
-        # Its own keys are reserved for itself.
+    def _commit(self, begin: Begin, work: Commit | Publish, counts: _Shares) -> None:
+        table, hidden = self._tables[begin.table], self._hidden[begin.load]
+        if isinstance(work, Commit):
+            hidden.drop_losers(work.winners)
+        # The load's own reservations must not reject its rows.
         hidden.is_sealed = False
         self._reserve()
-        if load.begin.write is LoadWrite.OVERWRITE:
+        if begin.write is LoadWrite.OVERWRITE:
             for ring in table.clear():
-                shares.add(LoadCount.DELETED, self._arc_of((0, 0, ring)))
+                counts.add(LoadCount.DELETED, self._arc_of((0, 0, ring)))
         for at in sorted(hidden.rows):
-            self._show_row(table, load.begin, hidden, at, shares)
-        del self._hidden[work.load]
-        self._records.commit(work, position)
+            self._show_row(table, begin, hidden, at, counts)
+        del self._hidden[begin.load]
 
-    def _seal(self, table: KvTable, hidden: HiddenRows, shares: _Shares) -> None:
+    def _seal(self, begin: Begin, work: Seal, counts: _Shares) -> None:
+        table, hidden = self._tables[begin.table], self._hidden[begin.load]
+        hidden.drop_losers(work.winners)
         seen: set[Key] = set()
         kept: list[_Place] = []
         for at in sorted(hidden.rows):
@@ -322,52 +256,52 @@ class KvLoads:
                 key = self._key(table, row, at)
                 known = identity(key)
                 if known in seen:
-                    shares.reject(LoadCount.DUPLICATE, arc, reported(table.schema, key), Cause.DUPLICATE_KEY)
+                    counts.reject(LoadCount.DUPLICATE, arc, reported(table.schema, key), Cause.DUPLICATE_KEY)
                     continue
                 seen.add(known)
                 cause = Cause.DUPLICATE_KEY if table.get(key) is not None else None
                 if cause is None and known in table.reserved:
                     cause = Cause.RESERVED_KEY
                 if cause is not None:
-                    shares.reject(LoadCount.CLASHING, arc, reported(table.schema, key), cause)
+                    counts.reject(LoadCount.CLASHING, arc, reported(table.schema, key), cause)
                     continue
             kept.append(at)
-            shares.add(LoadCount.RESERVED, arc)
+            counts.add(LoadCount.RESERVED, arc)
         hidden.keep(kept)
         hidden.is_sealed = True
 
     def _show_row(
-        self, table: KvTable, begin: Begin, hidden: HiddenRows, at: _Place, shares: _Shares
+        self, table: KvTable, begin: Begin, hidden: HiddenRows, at: _Place, counts: _Shares
     ) -> None:
         arc, row = self._arc_of(at), hidden.rows[at]
         key = self._key(table, row, at) or hidden.hidden_keys[at]
         known, write = table.get(key), begin.write
         if write in (LoadWrite.UPDATE, LoadWrite.DELETE):
             if known is None:
-                shares.add(LoadCount.MISSING, arc)
+                counts.add(LoadCount.MISSING, arc)
             elif write is LoadWrite.UPDATE:
                 table.put(known, row)
-                shares.add(LoadCount.UPDATED, arc)
+                counts.add(LoadCount.UPDATED, arc)
             else:
                 table.remove(key)
-                shares.add(LoadCount.DELETED, arc)
+                counts.add(LoadCount.DELETED, arc)
             return
         if known is None:
             cause = table.fault_of_birth(row, key)
             if cause is not None:
-                shares.reject(LoadCount.INSERTED, arc, reported(table.schema, key), cause)
+                counts.reject(LoadCount.INSERTED, arc, reported(table.schema, key), cause)
                 return
             table.add([Row(table.values_of(row), key, at[2])])
-            shares.add(LoadCount.INSERTED, arc)
+            counts.add(LoadCount.INSERTED, arc)
         elif write is LoadWrite.UPSERT:
             table.put(known, row)
-            shares.add(LoadCount.UPDATED, arc)
+            counts.add(LoadCount.UPDATED, arc)
         elif write is LoadWrite.INSERT and begin.rule is not LoadRule.REPLACE:
-            shares.add(LoadCount.KEPT, arc)
+            counts.add(LoadCount.KEPT, arc)
         else:
             table.remove(key)
             table.add([Row(table.values_of(row), key, at[2])])
-            shares.add(LoadCount.REPLACED, arc)
+            counts.add(LoadCount.REPLACED, arc)
 
     def pieces(self, scope: Scope) -> list[tuple[TableSchema, str, HiddenRows]]:
         """Give what is staged in some ring ranges, as it is now."""
@@ -398,7 +332,7 @@ class KvLoads:
         columns = zip(kinds, piece.columns, strict=True)
         lists = {column_id: column.to_list() for (column_id, _), column in columns}
         for row, ring in enumerate(piece.position.tolist()):
-            if not lies_in(ring, self._arcs):
+            if not lies_in(ring, self._ranges):
                 raise InvariantError(
                     f"staged rows of table {schema.name!r} are outside the expected key ranges"
                 )
@@ -409,11 +343,8 @@ class KvLoads:
             hidden.rows[at] = values
         self._reserve()
 
-    def digest(self, key_range: KeyRange) -> bytes:
-        """Give the digest of the records, and of what is staged in a range."""
-        told: list[Any] = [self.records()]
-        for load in self._records.loads.values():
-            hidden, schema = self._hidden.get(load.begin.load), self._schema(load.begin.table)
-            if hidden is not None and schema is not None:
-                told.append(digest_columns(hidden.columns(schema, hidden.within((key_range,)))))
-        return hashlib.blake2b(_ENCODER.encode(told), digest_size=16).digest()
+    def _export(self, begin: Begin, key_range: KeyRange) -> Sequence[Column] | None:
+        hidden, schema = self._hidden.get(begin.load), self._schema(begin.table)
+        if hidden is None or schema is None:
+            return None
+        return hidden.columns(schema, hidden.within((key_range,)))

@@ -14,7 +14,8 @@ import numpy as np
 
 from crescando.engine.columns.sort_keys import I64, Mask
 from crescando.engine.expressions.values import Errors, Value, concatenate
-from crescando.engine.load_state import Rejected, part_of, tell
+from crescando.engine.load_executor import StepCounts
+from crescando.engine.load_state import part_of
 from crescando.engine.scan.match.row_errors import Failures
 from crescando.engine.scan.write.inserts import KeyIndex, fingerprint, key_words
 from crescando.engine.statement.functions import Cause
@@ -22,7 +23,6 @@ from crescando.engine.statement.load_steps import (
     Begin,
     LoadCount,
     LoadRule,
-    LoadStep,
     LoadWrite,
 )
 from crescando.engine.statement.partition import U64, carries_positions
@@ -30,7 +30,7 @@ from crescando.engine.storage import segment_set as holding
 from crescando.engine.storage.segment import Segment
 from crescando.engine.storage.segment_set import Holding
 from crescando.engine.storage.table import STAGED_PART, STAGED_ROW, Hidden, Table
-from crescando.engine.write_results import Rejection, Written
+from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 
 BLOCK_ROWS = 1 << 18
@@ -44,22 +44,16 @@ _AGAIN = {
 """What a row does whose key is there, if it is not kept."""
 
 
-class Shares:
-    """What one step of a load did, arc by arc.
+class Shares(StepCounts):
+    """The counts of one load step, added an array at a time."""
 
-    Parameters
-    ----------
-    arcs : tuple of KeyRange
-    """
-
-    def __init__(self, arcs: tuple[KeyRange, ...]) -> None:
-        self._arcs = arcs
-        self._affected = np.zeros((len(LoadCount), len(arcs)), np.int64)
+    def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
+        super().__init__(ranges)
         self._failures = Failures()
 
     def add(self, count: LoadCount, arcs: I64) -> None:
         """Count rows by the arcs they lie in."""
-        self._affected[count] += np.bincount(arcs, minlength=len(self._arcs))
+        self._affected[count] += np.bincount(arcs, minlength=len(self._ranges))
 
     def add_segments(self, count: LoadCount, rows: Holding) -> None:
         """Count all living rows."""
@@ -69,15 +63,13 @@ class Shares:
     def reject(self, count: LoadCount, arcs: I64, keys: Sequence[Value], causes: Errors) -> None:
         """Count rows as rejected."""
         if len(arcs):
-            self._failures.add(int(count) * len(self._arcs) + arcs, keys, causes)
+            self._failures.add(int(count) * len(self._ranges) + arcs, keys, causes)
 
-    def written(self, step: LoadStep) -> Written:
-        """Give all that is told of the step."""
-        rejected = {
-            cell: Rejected(self._failures.counts[cell], Rejection(failure.key, failure.cause.text))
+    def _rejected(self) -> dict[int, tuple[int, Rejection]]:
+        return {
+            cell: (self._failures.counts[cell], Rejection(failure.key, failure.cause.text))
             for cell, failure in self._failures.smallest.items()
         }
-        return tell(step, self._arcs, self._affected, rejected)
 
 
 class _Staged:

@@ -113,15 +113,15 @@ def rows_lost_in_a_move(patch: pytest.MonkeyPatch) -> None:
 
 
 def seal_lost_in_a_move(patch: pytest.MonkeyPatch) -> None:
-    take = staging.Loads.take
+    restore = staging.Loads.restore
 
     def planted(self: staging.Loads, records: Any) -> None:
-        take(self, records)
+        restore(self, records)
         for table in self._tables.values():
             for hidden in table.hidden.values():
                 hidden.is_sealed = False
 
-    patch.setattr(staging.Loads, "take", planted)
+    patch.setattr(staging.Loads, "restore", planted)
 
 
 def rows_stay_behind(patch: pytest.MonkeyPatch) -> None:
