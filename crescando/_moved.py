@@ -132,6 +132,8 @@ MOVED: dict[str, tuple[str, ...]] = {
     "engine.scan": ("engine.scan.engine",),
     "engine.segment": ("engine.storage.segment",),
     "engine.scan.match.sharing": ("engine.scan.match.batch",),
+    "engine.scan.read.lone": ("engine.scan.fast_paths.single_read",),
+    "engine.scan.write.direct": ("engine.scan.fast_paths.by_key",),
     "engine.sharing": ("engine.scan.match.batch",),
     "engine.showing": ("engine.scan.bulk.publish",),
     "engine.staging": ("engine.scan.bulk.staging",),

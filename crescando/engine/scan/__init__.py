@@ -1,7 +1,7 @@
 """The shared-scan engine: all pending operations share one pass over the rows.
 
 Entry point: `engine.ScanEngine`.
-Reading order: engine, cycle, task, then match, read, write and bulk.
+Reading order: engine, cycle, task, then match, read, write, fast_paths and bulk.
 """
 
 from crescando._moved import old_names

@@ -27,16 +27,16 @@ from crescando.engine.scan.bulk.pinned import ScanPin
 from crescando.engine.scan.bulk.range_snapshot import ScanImage, take_in
 from crescando.engine.scan.bulk.staging import Loads
 from crescando.engine.scan.cycle import Cycle
+from crescando.engine.scan.fast_paths import single_read
+from crescando.engine.scan.fast_paths.by_key import Direct
 from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations, Logged
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sampling import Sample
-from crescando.engine.scan.read import lone
 from crescando.engine.scan.read.collector import Reader
 from crescando.engine.scan.results import Answers
 from crescando.engine.scan.working_memory import Overflow, halve
 from crescando.engine.scan.write.capture import Recorder
-from crescando.engine.scan.write.direct import Direct
 from crescando.engine.scan.write.writer import Tally
 from crescando.engine.statement.arcs import check_held, checked_arcs
 from crescando.engine.statement.load_steps import Begin, LoadStep, Stage
@@ -277,7 +277,9 @@ class ScanEngine:
         if len(entries) == 1 and isinstance(only := entries[0], Operation):
             plan = self._plan(only.shape, table)
             assert isinstance(plan, Plan)
-            if lone.qualifies(plan, table) and (rows := lone.read_alone(plan, table, sample, only)):
+            if single_read.qualifies(plan, table) and (
+                rows := single_read.read_alone(plan, table, sample, only)
+            ):
                 answers.add(only.sender, rows)
                 return
         shapes = by_shape(entries)
@@ -397,11 +399,11 @@ class ScanEngine:
         if not isinstance(operation, Operation) or (table := self._tables.get(operation.shape.table)) is None:
             return False
         plan = self._plan(operation.shape, table)
-        if isinstance(plan, Exception) or not lone.qualifies(plan, table):
+        if isinstance(plan, Exception) or not single_read.qualifies(plan, table):
             return False
         table.compact()
         with np.errstate(all="ignore"):
-            rows = lone.read_alone(plan, table, self._sample(table), operation)
+            rows = single_read.read_alone(plan, table, self._sample(table), operation)
         if rows is not None:
             answers.add(operation.sender, rows)
             self._counters["rows_scanned"] += table.n_stored

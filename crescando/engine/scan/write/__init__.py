@@ -1,5 +1,5 @@
 """Application of writes in log order.
 
 Entry point: `writer`.
-Reading order: matches, write_set, replay, writer, inserts, coalescing, direct.
+Reading order: matches, write_set, replay, writer, inserts, coalescing.
 """

@@ -6,8 +6,8 @@ from collections import Counter
 
 import pytest
 
+from crescando.engine.scan.fast_paths import by_key
 from crescando.engine.scan.match import keys
-from crescando.engine.scan.write import direct
 from crescando.engine.statement.shape import ColumnRef, Kind, Projection, Row, Shape
 from crescando.engine.storage import locator
 from crescando.engine.storage import table as tables
@@ -77,14 +77,14 @@ def small_locators(monkeypatch, chunk):
 
 @pytest.mark.parametrize("chunk", range(scaled(2, 12)))
 def test_key_operations_equal_the_oracle(chunk, kernels_in_turn, small_locators, monkeypatch):
-    done, execute = Counter(), direct.Direct.execute
+    done, execute = Counter(), by_key.Direct.execute
 
     def counting(self, operations, *arguments):
         outcome = execute(self, operations, *arguments)
         done.update(each.shape.kind for each in operations[: outcome[1]])
         return outcome
 
-    monkeypatch.setattr(direct.Direct, "execute", counting)
+    monkeypatch.setattr(by_key.Direct, "execute", counting)
     monkeypatch.setattr(differential, "World", KeyWorld)
     for seed in range(8 * chunk, 8 * chunk + 32):
         if seed >= 8 * chunk + 8 and set(done) == set(Kind):

@@ -6,8 +6,8 @@ from random import Random
 import pytest
 
 from crescando.engine.kv.engine import KvEngine
+from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.match import sampling
-from crescando.engine.scan.read import lone
 from crescando.engine.statement.shape import Kind, Projection, Shape, Sort
 from crescando.types import FULL_RING
 from tests.engine.scan.read.test_whole_blocks import COLUMNS, INT64, answers
@@ -33,15 +33,15 @@ def random_read(random, bench):
 
 @pytest.mark.parametrize("seed", range(scaled(3, 30)))
 def test_every_encoding(seed, kernel_set, monkeypatch):
-    random, outcomes, read_alone = Random(seed), Counter(), lone.read_alone
+    random, outcomes, read_alone = Random(seed), Counter(), single_read.read_alone
 
     def recording(plan, *arguments):
         rows = read_alone(plan, *arguments)
         outcomes[bool(plan.comparisons), rows is None] += 1
         return rows
 
-    monkeypatch.setattr(lone, "read_alone", recording)
-    monkeypatch.setattr(lone, "ROWS_MAX", 200)
+    monkeypatch.setattr(single_read, "read_alone", recording)
+    monkeypatch.setattr(single_read, "ROWS_MAX", 200)
     # A small, outdated sample suggests thresholds that are too tight.
     monkeypatch.setattr(sampling, "SAMPLE_ROWS", 32)
     monkeypatch.setattr(sampling, "STALE_SHARE", 10)
