@@ -323,10 +323,6 @@ class Pool:
         else:
             self._offsets = offsets_of(lengths)
 
-    def intern_utf8(self, heap: U8, offsets: NDArray[Any]) -> NDArray[Any]:
-        """Give the code of each text ``heap[offsets[i]:offsets[i + 1]]``, adding those that are new."""
-        return self.intern_texts(Texts(heap, offsets, self.binary))
-
     def find(self, text: Text) -> int:
         """Give a text's code, or -1."""
         if isinstance(text, str) and not self.binary and text.isascii():
@@ -427,10 +423,6 @@ class Pool:
     def order(self) -> I32:
         """Give the codes in the order of their texts; not to be changed."""
         return self._sort().order
-
-    def sorted_texts(self) -> list[Any]:
-        """Give the texts in order."""
-        return self.decode(self.order())
 
     def _sort(self) -> _Sorted:
         """Merge the texts that are new since the last time into the order."""

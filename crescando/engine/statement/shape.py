@@ -536,14 +536,6 @@ def encode_parameters(shape: Shape, parameters: tuple[Any, ...] | Row) -> bytes:
     return _ENCODER.encode(parameters)
 
 
-def encode_in_pieces(shape: Shape, parameters: tuple[Any, ...]) -> list[bytes | memoryview]:
-    """Encode an operation's parameters; the pieces, end to end, are what `encode_parameters` gives.
-
-    Large arrays are not copied: whoever sends or stores the pieces reads them where they lie.
-    """
-    return _encode_columns(parameters) if _are_columns(parameters) else [_ENCODER.encode(parameters)]
-
-
 def _are_columns(parameters: tuple[Any, ...]) -> bool:
     # Most have constants, which the first one tells: each operation comes through here.
     has_columns = bool(parameters) and type(parameters[0]) is Column and len(parameters) < 1 << 16

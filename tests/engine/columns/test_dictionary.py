@@ -82,7 +82,7 @@ def test_a_pool_is_a_dict_that_knows_its_order(
             for text, code in zip(texts, pool.intern(texts).tolist(), strict=True):
                 assert codes.setdefault(text, code) == code
             if rng.random() < 0.6:
-                assert pool.sorted_texts() == sorted(codes)
+                assert pool.decode(pool.order()) == sorted(codes)
         assert len(pool) == len(codes)
         assert {text: code for code, text in enumerate(pool.texts)} == codes
         compare_with(pool, codes, rng, binary)
@@ -116,7 +116,7 @@ def test_long_and_hostile_texts_are_told_apart() -> None:
     texts = [*HOSTILE, long, long + "\0", long + "a", "y" + long]
     pool = Pool(texts)
     assert len(pool) == len(texts)
-    assert pool.sorted_texts() == sorted(texts)
+    assert pool.decode(pool.order()) == sorted(texts)
     assert pool.find(long + "b") == -1
     assert pool.texts.lengths_in_points().tolist() == list(map(len, texts))
 

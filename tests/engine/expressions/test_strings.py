@@ -106,7 +106,7 @@ def test_a_growing_pool_keeps_codes_and_renews_ranks() -> None:
     pool.intern(["0", "z", "b"])
     assert pool.intern(["a", "m"]).tolist() == before
     assert [pool.texts[code] for code in np.argsort(pool.ranks())] == sorted(pool.texts)
-    assert pool.sorted_texts() == sorted(pool.texts)
+    assert pool.decode(pool.order()) == sorted(pool.texts)
 
 
 def test_full_length_is_compared() -> None:

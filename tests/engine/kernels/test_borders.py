@@ -69,7 +69,7 @@ def test_a_pool_that_grows_keeps_all_it_had(monkeypatch: pytest.MonkeyPatch) -> 
         assert pool.bytes_of(some) == sum(map(len, wanted))
         assert pool.text_bytes == sum(map(len, model)) + 4 * len(model)
         assert [pool.find(text) for text in wanted] == some.tolist()
-        assert pool.sorted_texts() == sorted(model)
+        assert pool.decode(pool.order()) == sorted(model)
         forms.append(pool._offsets.dtype.itemsize)
     # Plain while they are few, and again once there is a text that is too long.
     assert forms == [4] * 3 + [1] * 17 + [4] * 10

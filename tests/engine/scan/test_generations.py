@@ -296,11 +296,11 @@ def test_a_view_and_its_dictionary_grow_independently():
     pool = Pool(["b", "d"])
     view = PoolView(pool)
     assert pool.intern(["d", "a"]).tolist() == [1, 2]
-    assert (view.find("a"), view.sorted_texts()) == (-1, ["b", "d"])
+    assert (view.find("a"), view.decode(view.order())) == (-1, ["b", "d"])
     assert view.intern(["c", "b"]).tolist() == [2, 0]
-    assert view.sorted_texts() == ["b", "c", "d"]
+    assert view.decode(view.order()) == ["b", "c", "d"]
     view.close()
-    assert (pool.find("c"), pool.sorted_texts()) == (-1, ["a", "b", "d"])
+    assert (pool.find("c"), pool.decode(pool.order())) == (-1, ["a", "b", "d"])
 
 
 @pytest.mark.parametrize("width", [1, 3])

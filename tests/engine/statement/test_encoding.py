@@ -16,7 +16,6 @@ from crescando.engine.statement.shape import (
     Kind,
     Shape,
     decode_parameters,
-    encode_in_pieces,
     encode_parameters,
 )
 from crescando.schema import ColumnDef, DataType
@@ -68,7 +67,6 @@ def test_columns_are_encoded_as_any_encoder_would(n: int, times: int) -> None:
     )
     data = encode_parameters(SHAPE, columns * times)
     assert data == statement._ENCODER.encode(columns * times)
-    assert b"".join(encode_in_pieces(SHAPE, columns * times)) == data
     assert len(msgspec.msgpack.decode(data)) == 4 * times
     found = decode_parameters(SHAPE, data)
     assert [column.to_list() for column in found[:4]] == [column.to_list() for column in columns]
