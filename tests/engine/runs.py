@@ -10,7 +10,7 @@ import numpy as np
 
 from crescando.engine.decoding import read_calls, read_columns
 from crescando.engine.statement.load_steps import LoadStep
-from crescando.engine.statement.operations import Entry, Interleaved, Operations, Part
+from crescando.engine.statement.operations import Entry, Interleaved, Operations
 from crescando.engine.statement.shape import Kind, Operation, encode_call, encode_parameters
 from crescando.roles.storage.scheduler.decoding import Shapes
 from crescando.routing.batch import offsets_of
@@ -57,7 +57,7 @@ def _interleaved(some: Sequence[Operation], shapes: Shapes, random: Random) -> E
     return Interleaved(tuple(parts), tuple(places))
 
 
-def _part(own: Sequence[Operation], body: bytes, shapes: Shapes) -> Part:
+def _part(own: Sequence[Operation], body: bytes, shapes: Shapes) -> Operations | tuple[Operation, ...]:
     known, first = shapes.of(body), own[0]
     assert known is not None
     payloads = [encode_call(3, encode_parameters(each.shape, each.parameters)) for each in own]

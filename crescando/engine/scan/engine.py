@@ -11,7 +11,7 @@ import weakref
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from math import inf
 from operator import attrgetter
-from typing import Any, cast
+from typing import Any
 
 import numpy as np
 
@@ -29,7 +29,7 @@ from crescando.engine.scan.bulk.staging import Loads
 from crescando.engine.scan.cycle import Cycle
 from crescando.engine.scan.fast_paths import single_read
 from crescando.engine.scan.fast_paths.by_key import Direct
-from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations, Logged
+from crescando.engine.scan.generations import LONG_ROWS, Generation, Generations
 from crescando.engine.scan.match.explain import explain
 from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.sampling import Sample
@@ -248,12 +248,11 @@ class ScanEngine:
             if not (defers or self._generations.follows_writes):
                 results += self._execute_plain(plain, told, cancelled).results(self._executed)
                 continue
-            entries = [x for each in plain for x in (each.split() if type(each) is Interleaved else (each,))]
-            results += self._execute_logged(cast("list[Logged]", entries), told, cancelled, defers=defers)
+            results += self._execute_logged(plain, told, cancelled, defers=defers)
         return results
 
     def _execute_logged(
-        self, entries: list[Logged], told: _Steps, cancelled: Cancelled | None, *, defers: bool
+        self, entries: list[Plain], told: _Steps, cancelled: Cancelled | None, *, defers: bool
     ) -> list[Results]:
         """Execute what shares a pass on the live tables, and keep the generations informed."""
         generations = self._generations
@@ -356,7 +355,7 @@ class ScanEngine:
         told: _Steps = []
         for entry in operations:
             if not isinstance(entry, LoadStep):
-                plain.append(entry)
+                plain += entry.split() if isinstance(entry, Interleaved) else (entry,)
                 continue
             if not isinstance(entry.work, (Begin, Stage)):
                 if plain:

@@ -26,7 +26,7 @@ from crescando.engine.plan import Plan
 from crescando.engine.scan.cycle import LONG_STRING
 from crescando.engine.scan.match.sampling import Sample
 from crescando.engine.scan.results import Answers
-from crescando.engine.statement.operations import Operations, last_position
+from crescando.engine.statement.operations import Operations, Plain, last_position
 from crescando.engine.statement.shape import Apply, Column, Kind, Operation, Row, Shape
 from crescando.engine.storage.snapshot import TableSnapshot
 from crescando.engine.storage.table import Table
@@ -48,7 +48,6 @@ WRITTEN_ROWS_MAX = 16_384
 _PLANS_MAX = 4_096
 
 Names = Collection[tuple[ProcessId, int]]
-Logged = Operation | Operations
 
 
 @dataclass(slots=True, eq=False)
@@ -82,7 +81,7 @@ class Generation:
 
     def __init__(self, owner: Generations, lane: tuple[int, bool], frozen: Frozen) -> None:
         self.lane, self.frozen = lane, frozen
-        self.entries: list[Logged] = []
+        self.entries: list[Plain] = []
         self.n_written = 0
         self.cancelled: frozenset[tuple[ProcessId, int]] = frozenset()
         self._n_wanted = 0
@@ -98,7 +97,7 @@ class Generation:
         """The number of reads, or 0 once all are answered or cancelled."""
         return 0 if self._is_answered else self._n_wanted
 
-    def add_read(self, entry: Logged, run: Runner) -> None:
+    def add_read(self, entry: Plain, run: Runner) -> None:
         """Add reads behind everything logged."""
         self.entries.append(entry)
         self._n_wanted += len(entry) if isinstance(entry, Operations) else 1
@@ -177,7 +176,7 @@ class Generations:
         return [each.frozen.snapshot for each in list(self.pending)]
 
     def lanes(
-        self, entries: Sequence[Logged], plan_of: Callable[[Shape, Table], Plan | Exception]
+        self, entries: Sequence[Plain], plan_of: Callable[[Shape, Table], Plan | Exception]
     ) -> dict[int, tuple[int, bool]]:
         """Return, by the id of each shape of long reads, its table and whether it is slow on strings.
 
@@ -213,7 +212,7 @@ class Generations:
         pools = [table.pools[each] for each in columns]
         return any(grows or x.text_bytes >= SLOW_DICTIONARY_BYTES or x.longest >= LONG_STRING for x in pools)
 
-    def prepare(self, entries: Sequence[Logged], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
+    def prepare(self, entries: Sequence[Plain], lanes: Mapping[int, tuple[int, bool]]) -> set[int]:
         """Take the snapshots that must precede a batch's writes, and return their tables.
 
         If no write follows a long read, its snapshot is taken afterwards, which saves the replay.
@@ -232,7 +231,7 @@ class Generations:
 
     def log(
         self,
-        entries: Sequence[Logged],
+        entries: Sequence[Plain],
         lanes: Mapping[int, tuple[int, bool]],
         early: Collection[int],
         refused: Collection[int],
@@ -325,21 +324,21 @@ def _reserves_keys(table: Table) -> bool:
     return any(each.is_sealed for each in table.hidden.values())
 
 
-def _reads_of(entry: Logged) -> list[tuple[ProcessId, int]]:
+def _reads_of(entry: Plain) -> list[tuple[ProcessId, int]]:
     if entry.shape.kind is not Kind.READ:
         return []
     numbers = entry.number.tolist() if isinstance(entry, Operations) else [entry.number]
     return [(entry.sender, number) for number in numbers]
 
 
-def _without(entry: Logged, names: Names) -> Logged | None:
+def _without(entry: Plain, names: Names) -> Plain | None:
     kept = [name not in names for name in _reads_of(entry)]
     if all(kept):
         return entry
     return entry.keep(np.array(kept)) if isinstance(entry, Operations) and any(kept) else None
 
 
-def _n_rows(write: Logged) -> int:
+def _n_rows(write: Plain) -> int:
     """Return the number of rows that an insert brings, or the number of other writes."""
     if isinstance(write, Operations):
         return len(write)

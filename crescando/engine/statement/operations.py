@@ -87,48 +87,33 @@ class Operations(msgspec.Struct, frozen=True):
         ]
 
 
-Part = Operations | tuple[Operation, ...]
-"""Operations of one sender and shape, in order."""
-
-
 class Interleaved(msgspec.Struct, frozen=True):
-    """Operations of one sender that alternate in the order, part by part.
+    """Alternating runs of operations; `places` holds each part's indices in the combined order.
 
-    Attributes
-    ----------
-    parts : tuple of (Operations, or tuple of Operation)
-        Operations that stand alone; none is empty.
-    places : tuple of ndarray of int64
-        For each part the places of its operations among all of these: ascending,
-        and no two alike in any parts.
+    The store no longer creates it. Engines accept it for compatibility and split it at once.
     """
 
-    parts: tuple[Part, ...]
+    parts: tuple[Operations | tuple[Operation, ...], ...]
     places: tuple[I64, ...]
 
     @property
     def sender(self) -> ProcessId:
-        """Who sent them."""
-        first = self.parts[0]
-        return first.sender if isinstance(first, Operations) else first[0].sender
+        """The sender of all the operations."""
+        return self.split()[0].sender
 
     def split(self) -> list[Operation]:
-        """Give the same operations one by one."""
-        every = [operation for part in self.parts for operation in _alone(part)]
+        """Return the operations one by one, in order."""
+        every = [x for part in self.parts for x in (part.split() if isinstance(part, Operations) else part)]
         return [every[place] for place in np.argsort(np.concatenate(self.places)).tolist()]
 
 
-def _alone(part: Part) -> Sequence[Operation]:
-    return part.split() if isinstance(part, Operations) else part
+Plain = Operation | Operations
+"""An entry that reads or writes visible rows."""
+
+Entry = Plain | LoadStep | Interleaved
 
 
-Plain = Operation | Operations | Interleaved
-"""What reads or writes visible rows."""
-
-Entry = Plain | LoadStep
-
-
-def singles(entries: Iterable[Plain]) -> list[Operation]:
+def singles(entries: Iterable[Plain | Interleaved]) -> list[Operation]:
     """Give the operations of a batch one by one."""
     found: list[Operation] = []
     for entry in entries:
@@ -143,9 +128,7 @@ def last_position(entry: Entry) -> int:
     """Give the position of an entry's last operation."""
     if isinstance(entry, (Operation, LoadStep)):
         return entry.position
-    if isinstance(entry, Operations):
-        return int(entry.position[-1])
-    return max(int(p.position[-1]) if isinstance(p, Operations) else p[-1].position for p in entry.parts)
+    return int(entry.position[-1]) if isinstance(entry, Operations) else entry.split()[-1].position
 
 
 @dataclass(slots=True)
