@@ -15,7 +15,6 @@ Invariants:
 from __future__ import annotations
 
 import sys
-from functools import cache
 from typing import Any, Literal
 
 from crescando.engine.kernels.base import F
@@ -23,6 +22,8 @@ from crescando.engine.kernels.base import F
 KernelSet = Literal["numpy", "numba"]
 
 _active: KernelSet = "numpy"
+_compiled: dict[Any, Any] = {}
+"""The compiled version of each NumPy kernel, filled on first use."""
 
 
 def active() -> KernelSet:
@@ -38,9 +39,10 @@ def use(kernel_set: KernelSet) -> None:
 
 def selected(kernel: F) -> F:
     """Return the version of a NumPy kernel that belongs to the set in use."""
-    return kernel if _active == "numpy" else _compiled_version(kernel)
-
-
-@cache
-def _compiled_version(kernel: Any) -> Any:
-    return getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)
+    if _active == "numpy":
+        return kernel
+    try:
+        found: F = _compiled[kernel]
+    except KeyError:
+        found = _compiled[kernel] = getattr(sys.modules[f"{kernel.__module__}_compiled"], kernel.__name__)
+    return found
