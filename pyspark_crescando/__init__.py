@@ -137,7 +137,7 @@ class Reader(DataSourceReader):
         self.frame_id = frame_id
 
     def partitions(self) -> Sequence[InputPartition]:
-        """Pin the table, and give what each task is to read."""
+        """Pin the table and return one partition per task."""
         # If the session enables filter pushdown, Spark plans again for every query that has a filter.
         return [InputPartition(piece) for piece in pin_frame(self.options, self.asked, self.frame_id)]
 
@@ -149,13 +149,13 @@ class Reader(DataSourceReader):
 
 @dataclass
 class Message(WriterCommitMessage):
-    """What a task of a write ends with."""
+    """The result of one task of a batch write."""
 
     staged: Staged
 
 
 class Writer(DataSourceArrowWriter):
-    """A write of a frame: one load, committed as one."""
+    """Writes a DataFrame as one atomic load."""
 
     def __init__(self, options: WriteOptions, schema: StructType) -> None:
         self.options = options
@@ -167,26 +167,26 @@ class Writer(DataSourceArrowWriter):
         return Message(stage(options.place, LoadTicket.decode(self.ticket), iterator, options.timeout_s))
 
     def commit(self, messages: list[Any]) -> None:
-        """Show what the tasks staged whose messages Spark has kept."""
+        """Commit the rows of the task attempts that Spark kept."""
         commit(self.options, LoadTicket.decode(self.ticket), (each and each.staged for each in messages))
 
     def abort(self, messages: list[Any]) -> None:
-        """End the load of a job that failed."""
+        """Abort the load of a failed job."""
         abort(self.options, LoadTicket.decode(self.ticket))
 
 
 @dataclass
 class EpochMessage(WriterCommitMessage):
-    """What a task of an epoch ends with."""
+    """The result of one task of an epoch."""
 
     epoch: Epoch
 
 
 class StreamWriter(DataSourceStreamArrowWriter):
-    """What writes one epoch of a stream.
+    """Writes one epoch of a stream.
 
-    Spark makes one for each epoch, which it sends to the tasks, and another one to commit
-    it, and does not say which is which. So the load begins when it is sent.
+    For each epoch, Spark creates one instance for the tasks and another for the commit, without indicating
+    which is which. Only the former is pickled, so the load begins in `__getstate__`.
     """
 
     def __init__(self, options: WriteOptions, schema: StructType) -> None:
@@ -204,9 +204,9 @@ class StreamWriter(DataSourceStreamArrowWriter):
         return EpochMessage(stage_epoch(self.options, LoadTicket.decode(self.ticket), iterator))
 
     def commit(self, messages: list[Any], batchId: int) -> None:  # noqa: N803  # Spark's name.
-        """Show the epoch's rows; if it was shown before, nothing changes."""
+        """Commit the epoch's rows, unless it was already committed."""
         commit_epoch(self.options, [each.epoch for each in messages if each is not None], batchId)
 
     def abort(self, messages: list[Any], batchId: int) -> None:  # noqa: N803
-        """End the load of an epoch that failed; Spark tries it again."""
+        """Abort the load of a failed epoch, which Spark will retry."""
         abort_epoch(self.options, [each.epoch for each in messages if each is not None])

@@ -1,5 +1,3 @@
-"""The ``crescando`` command.
-
-Entry point: `main.main`.
-Reading order: main, target, sql, interpreter, output, shell, files, clusters, elastic, certs.
+"""The ``crescando`` command. `main.main` is the entry point; each command module registers itself with
+``add_to``.
 """

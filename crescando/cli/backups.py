@@ -15,7 +15,7 @@ from crescando.errors import SpecError
 
 
 def add_to(commands: Any) -> None:
-    """Add the commands to a parser."""
+    """Register the commands."""
     for name, summary in (
         ("backup", "copy all tables, as of one log position, into a new directory"),
         ("restore", "create and fill the tables of a backup"),
@@ -81,7 +81,7 @@ def _run(parsed: argparse.Namespace) -> int:
     if not is_backup:
         from crescando.durability.backup import open_backup
 
-        open_backup(parsed.directory)  # Before --db creates a store.
+        open_backup(parsed.directory)  # Validate before --db creates a store.
     with connected(*find_file(parsed.file)) if parsed.db is None else crescando.open(parsed.db) as store:
         done = (crescando.backup if is_backup else crescando.restore)(store, parsed.directory)
     if parsed.json:

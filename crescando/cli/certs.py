@@ -1,8 +1,4 @@
-"""``crescando certs``: an authority, and one file per node.
-
-Rules of the file: arguments in, lines or one JSON object out; what is done is
-done in `crescando.certificates`.
-"""
+"""``crescando certs``: the command-line interface to `crescando.certificates`."""
 
 from __future__ import annotations
 
@@ -20,11 +16,11 @@ if TYPE_CHECKING:
 FOLDER = Path("certs")
 
 FIRST_NODE = "client/admin"
-"""Issued with a new authority, for whoever set it up."""
+"""The administrator certificate that is issued with a new authority."""
 
 
 def add_to(commands: Any) -> None:
-    """Add the command to those of the program."""
+    """Register the command."""
     certs = commands.add_parser(
         "certs",
         help="create, check and renew TLS certificates",

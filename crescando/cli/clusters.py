@@ -1,7 +1,7 @@
-"""``crescando up``, ``down`` and ``status``: a cluster of operating-system processes from one file.
+"""The ``up``, ``down``, ``status``, ``consensus`` and ``doctor`` commands, and helpers for locating a
+cluster.
 
-Rules of the file: arguments in, lines or one JSON object out; processes are
-started and asked in `crescando.nodes`. Exit statuses are in `docs/reference/cli.md`.
+`crescando.nodes` starts and queries the processes. ``docs/reference/cli.md`` lists the exit statuses.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ if TYPE_CHECKING:
 FILE = Path("cluster.toml")
 
 ADMIN = "admin"
-"""The client as which the command line asks; ``crescando certs init`` makes its file."""
+"""The client name used by administrative commands. ``crescando certs init`` issues its certificate."""
 
 WATCH_S = 2.0
 WAIT_S = 120.0
@@ -40,7 +40,7 @@ _CLEAR = "\x1b[H\x1b[2J"
 
 
 def add_to(commands: Any) -> None:
-    """Add the commands to those of the program."""
+    """Register the commands."""
     up = commands.add_parser(
         "up",
         help="start a cluster, or one of its nodes, on this host",
@@ -170,7 +170,7 @@ def _doctor(parsed: argparse.Namespace) -> int:
 
 
 def seconds(text: str) -> float:
-    """Read a length of time."""
+    """Parse a finite, non-negative duration for argparse."""
     value = float(text)
     if not 0 <= value < float("inf"):
         raise argparse.ArgumentTypeError("must be a number of seconds, at least 0")
@@ -178,7 +178,7 @@ def seconds(text: str) -> float:
 
 
 def add_file(command: argparse.ArgumentParser) -> None:
-    """Add what every command that looks at a cluster takes."""
+    """Add the ``--file`` and ``--json`` options."""
     command.add_argument(
         "-f",
         "--file",
@@ -189,7 +189,7 @@ def add_file(command: argparse.ArgumentParser) -> None:
     command.add_argument("--json", action="store_true", help="print JSON, one object per line")
 
 
-# Starting and ending.
+# Starting and stopping.
 
 
 def _up(parsed: argparse.Namespace) -> int:
@@ -224,7 +224,7 @@ def _one_node(file: ClusterFile, parsed: argparse.Namespace, timeout_s: float) -
     from crescando.nodes.lifecycle import make_node, run_node
 
     logging.basicConfig(level=logging.WARNING, format="%(levelname)s %(name)s: %(message)s")
-    # Nobody remembers the former lives: the calendar gives a number above all of them.
+    # Earlier incarnation numbers are unknown here; the wall clock provides a higher one.
     node = make_node(file, parsed.node, 1 if parsed.found else time.time_ns() // 1_000_000)
     return run_node(
         node,
@@ -250,16 +250,16 @@ def _report_ready(line: str) -> None:
 
 
 def _detached(file: ClusterFile, timeout_s: float) -> int:
-    """Start a launcher of its own session, and return when it is ready."""
+    """Start a launcher in the background, and return once the cluster is ready or the launcher has failed."""
     from crescando.nodes.launcher import launcher_command
     from crescando.nodes.run_directory import FOLDER, find_running, make_folder
 
     folder = make_folder(FOLDER, file.name)
-    # At its end, wherever that is: it may be cut.
+    # Append mode, because the log may be truncated while the launcher writes to it.
     with (folder / "launcher.log").open("a+b") as log:
         log.truncate(0)
         command = launcher_command(file, timeout_s)
-        launcher = subprocess.Popen(  # Our own module.
+        launcher = subprocess.Popen(
             command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
         )
         try:
@@ -271,17 +271,17 @@ def _detached(file: ClusterFile, timeout_s: float) -> int:
                     return 0
                 time.sleep(LOOK_S)
         except BaseException:
-            # Whoever was told of no cluster is not to have one.
+            # An interrupted start must not leave a cluster running.
             _end(launcher, folder)
             raise
-        # The folder is gone, and what was written into it is still open here.
+        # The failed launcher has removed its directory, but its log is still open here.
         log.seek(0)
         print(log.read().decode(errors="replace").strip(), file=sys.stderr)
     return max(launcher.returncode, 0) or 2
 
 
 def _end(launcher: subprocess.Popen[bytes], folder: Path) -> None:
-    """End a launcher and its nodes, and see that its folder is gone: it may not have come that far."""
+    """Stop a launcher and its nodes, and remove the run directory in case the launcher did not."""
     from crescando.nodes.lifecycle import END_S
     from crescando.nodes.run_directory import is_held, remove
 
@@ -289,7 +289,7 @@ def _end(launcher: subprocess.Popen[bytes], folder: Path) -> None:
     try:
         launcher.wait(2 * END_S)
     except subprocess.TimeoutExpired:
-        # Its nodes end by themselves.
+        # The nodes exit when their launcher dies.
         launcher.kill()
         launcher.wait()
     if not is_held(folder):
@@ -313,17 +313,10 @@ def _down(parsed: argparse.Namespace) -> int:
 
 @contextmanager
 def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[ProcessId], None]]]:
-    """Open the store of the cluster that was started here, for somebody who makes a table.
+    """Connect the demo to the cluster started from this directory, and drop `table` afterwards.
 
-    Yields
-    ------
-    tuple
-        The store, how many copies of each row it keeps, and what kills a process of it.
-
-    Raises
-    ------
-    SpecError
-        If no cluster runs here, or has a table of that name, which is somebody's.
+    Yields the store, its replication factor and a function that kills a process. Raises `SpecError` if no
+    cluster is running or `table` already exists.
     """
     from crescando.nodes.run_directory import find_running
 
@@ -333,7 +326,7 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
     file, _ = find_file(Path(running.file))
 
     def kill(process: ProcessId) -> None:
-        # Looked up anew: a node that was started again is another process.
+        # Look up the PID again, since it changes when a node restarts.
         present = find_running(running.name)
         if present is None or process.node not in present.nodes:
             raise SpecError(f"{process} is not running on this host")
@@ -345,7 +338,7 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
                 f"table {table!r} already exists and the demo would drop it; drop it first, or run the demo "
                 "on another cluster"
             )
-        # Its sessions begin with the first question, which must not be asked under load.
+        # The first administrative request opens connections, which must not happen under load.
         store.cluster.status()
         try:
             yield store, file.spec.replication, kill
@@ -356,7 +349,7 @@ def demonstrated(table: str) -> Iterator[tuple[Store[Any], int, Callable[[Proces
 
 @contextmanager
 def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]:
-    """Open a cluster's store as its administrator."""
+    """Connect to a cluster as its administrator."""
     from crescando.cluster.remote import connect
 
     with connect(
@@ -365,7 +358,7 @@ def connected(file: ClusterFile, folder: Path) -> Iterator[Store[RemoteCluster]]
         yield store
 
 
-# Looking.
+# Status and lookup.
 
 
 def _status(parsed: argparse.Namespace) -> int:
@@ -393,12 +386,9 @@ def _status(parsed: argparse.Namespace) -> int:
 
 
 def find_file(given: Path | None) -> tuple[ClusterFile, Path]:
-    """Give the cluster file that is meant, and the folder in which its paths begin.
+    """Return the cluster file and the directory to which its paths are relative.
 
-    Raises
-    ------
-    SpecError
-        If there is none.
+    Without an explicit path, use the file of the cluster started from this directory, or else `FILE`.
     """
     from crescando.nodes.clusterfile import read_cluster_file
     from crescando.nodes.run_directory import find_running
@@ -416,7 +406,7 @@ def find_file(given: Path | None) -> tuple[ClusterFile, Path]:
 
 
 def url_of(file: ClusterFile) -> str:
-    """Give the address at which clients find a cluster."""
+    """Return the ``crescando://`` URL that lists the cluster's routers."""
     routers = [seat.address for seat in file.seats if seat.role == "router"]
     return f"crescando://{','.join(routers)}"
 

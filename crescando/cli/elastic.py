@@ -1,7 +1,6 @@
-"""``crescando expand`` and its like: who holds what, planned, changed and followed.
+"""Commands that change and monitor a running cluster, such as ``expand``, ``ring`` and ``top``.
 
-Rules of the file: arguments in, lines or one JSON object out; everything is
-asked of ``store.cluster``, as any program could.
+All of them use the public ``store.cluster`` API.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from crescando.errors import DeadlineError, SpecError
 from crescando.types import KeyRange, ProcessId
 
 MOVE_S = 3600.0
-"""How long a move is followed; it goes on without us."""
+"""Default wait for a ring change. The change continues after a timeout."""
 
 LOOK_S = 0.5
 
@@ -27,7 +26,7 @@ ACTIONS = ("expand", "contract", "replace", "rebalance")
 
 
 def add_to(commands: Any) -> None:
-    """Add the commands to those of the program."""
+    """Register the commands."""
     plan = _command(commands, "plan", _plan, "preview a ring change without applying it")
     plan.add_argument("action", choices=ACTIONS, help="ring change to preview")
     plan.add_argument(
@@ -243,7 +242,7 @@ def _top(parsed: argparse.Namespace) -> int:
 
 
 def _table(before: dict[str, dict[str, int]], counted: dict[str, dict[str, int]], took_s: float) -> str:
-    """Give what storage processes, routers and supers count, each kind under its own heads."""
+    """Format one table of counters per role, with rates since the previous sample."""
     heads = f"{'process':<24} {'rows':>12} {'MiB':>8} {'pins':>5} {'pin MiB':>9}"
     storages = [f"{heads} {'operations/s':>13} {'cycles/s':>9} {'queued':>8}"]
     routers = [f"{'process':<24} {'leader':>12} {'instances/s':>13} {'pending':>9} {'unstable MiB':>13}"]
@@ -274,7 +273,7 @@ def _json(value: Any) -> str:
 
 
 def _plain(value: Any) -> Any:
-    """Give a value as JSON has them; processes as people write them."""
+    """Convert a value to JSON-compatible types."""
     if isinstance(value, ProcessId):
         return str(value)
     if isinstance(value, KeyRange):

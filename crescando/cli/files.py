@@ -22,7 +22,7 @@ _LOADED = (*_FORMATS, "json", "xlsx", "arrow", "feather")
 
 
 def add_to(commands: Any) -> None:
-    """Add the commands to a parser."""
+    """Register the commands."""
     summary = "CSV, TSV, JSON, xlsx, Parquet or Arrow files into a table, atomically"
     load = commands.add_parser("load", help=f"load {summary}", description=f"Load {summary}.")
     load.add_argument(

@@ -1,7 +1,6 @@
-"""The command line: SQL, files, the demo, certificates and cluster administration.
+"""Argument parsing, exit statuses and the ``demo`` command.
 
-Rules of the file: arguments in, an exit status out; the work is done elsewhere
-and imported when a command needs it, so that ``--help`` is quick.
+Commands import their implementations lazily, so that ``--help`` is fast.
 """
 
 from __future__ import annotations
@@ -42,7 +41,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
         return status
     except BrokenPipeError:
-        # What is still to be written must not be tried again at the end.
+        # Discard buffered output, so that the flush at exit does not fail again.
         with suppress(OSError, ValueError):
             os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())
         return 141

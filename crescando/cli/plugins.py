@@ -14,7 +14,7 @@ _COLUMNS = ("kind", "name", "version", "distribution")
 
 
 def add_to(commands: Any) -> None:
-    """Add the command to a parser."""
+    """Register the command."""
     command = commands.add_parser(
         "plugins",
         help="list the installed plug-ins",

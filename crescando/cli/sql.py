@@ -18,7 +18,7 @@ SHORT_SCRIPT = 20
 
 
 def add_to(commands: argparse._SubParsersAction[argparse.ArgumentParser]) -> None:
-    """Add the commands to a parser."""
+    """Register the commands."""
     sql = commands.add_parser(
         "sql",
         help="run SQL statements",
@@ -87,7 +87,7 @@ def _is_file_name(argument: str) -> bool:
 
 
 def _commands(parsed: argparse.Namespace) -> list[tuple[str, str]]:
-    """Return every command to run, after the prefix that locates it in an error message."""
+    """Return ``(location, command)`` pairs, where the location is a prefix for error messages."""
     from crescando.cli.scripts import read_script, split_commands
 
     inputs = [(each, True) for each in parsed.file]

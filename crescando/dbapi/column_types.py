@@ -21,7 +21,7 @@ class TINYINT(types.Integer):
 
 
 class TypeCompiler(GenericTypeCompiler):
-    """Names the types whose standard name is missing or means something else."""
+    """Renders the types whose standard SQL name is unsupported or has another meaning in crescando."""
 
     def visit_datetime(self, type_: Any, **kw: Any) -> str:
         return "TIMESTAMPTZ" if type_.timezone else "TIMESTAMP_NTZ"

@@ -14,11 +14,11 @@ from crescando.dbapi.errors import UnenforcedConstraintWarning
 from crescando.dbapi.intervals import IntervalCompiler
 
 OMITTED = "-- omitted: crescando has no indexes or secondary constraints"
-"""Stands for a DDL statement that the dialect does not execute."""
+"""The placeholder for a DDL statement that the dialect skips."""
 
 
 class Preparer(compiler.IdentifierPreparer):
-    """Also quotes the store's keywords."""
+    """Quotes identifiers that are crescando keywords, in addition to SQLAlchemy's reserved words."""
 
     def _requires_quotes(self, value: str) -> bool:
         return quote_name(value) != value or super()._requires_quotes(value)

@@ -1,8 +1,8 @@
 """SQLAlchemy's interval arithmetic, on a store that has no interval type.
 
-SQLAlchemy stores an ``Interval`` as the timestamp that lies so far from 1970. Every expression that yields
-an interval is rendered in that representation too. Parameters, comparisons, sorting and results therefore
-need no translation; only arithmetic does, which converts its operands to microseconds.
+SQLAlchemy stores an ``Interval`` as the timestamp ``1970-01-01 + interval``. Every expression that yields an
+interval is rendered in that representation too. Parameters, comparisons, sorting and results therefore need
+no translation; only arithmetic does, which converts its operands to microseconds.
 """
 # mypy: allow-untyped-calls
 
@@ -101,7 +101,7 @@ def _result_kind(operator: Any, left: Any, right: Any) -> type[TypeEngine[Any]] 
         return Interval if operator is operators.sub and kinds in ({DateTime}, {DateTime, Date}) else None
     if operator in (operators.mul, operators.truediv):
         return Double if kinds == {Interval} else Interval
-    # An operand of unknown type is taken for a timestamp.
+    # An operand of unknown type is assumed to be a timestamp.
     return Interval if kinds == {Interval} or _is_native(left) or _is_native(right) else DateTime
 
 

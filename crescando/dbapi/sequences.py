@@ -24,7 +24,7 @@ _ADVANCE = (
 
 
 def allocate(connection: Connection, schema: TableSchema, column: str, n_keys: int, above: int) -> range:
-    """Reserve keys greater than `above`, the keys that the connection sees and all keys reserved before."""
+    """Reserve keys greater than `above`, any key visible to the connection and any key reserved earlier."""
     sql = partial(connection.store.sql, timeout_s=connection.timeout_s)
     [(largest,)] = sql(f"SELECT max({quote_name(column)}) FROM {quote_name(schema.name)}")
     floor = max(largest or 0, above, _largest_uncommitted(connection, schema, column))

@@ -1,5 +1,3 @@
-"""The flights demo: a mixed workload with failures, checked against SQLite.
-
-Entry point: `story.run`.
-Reading order: story, workload, checker, report.
+"""The flights demo: a mixed workload with injected failures, checked against SQLite. `runner.run` is the
+entry point.
 """

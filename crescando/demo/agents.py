@@ -1,8 +1,7 @@
-"""Agents: clients that keep many operations in flight and note what became of each.
+"""Client threads that submit the demo's operations and record their outcomes for `checker`.
 
-Rules of the file: an agent is a thread with one session of its own. It submits
-without waiting until its window is full, then takes outcomes, oldest first,
-until half of it is free. It judges nothing; it only records.
+An agent submits without waiting until its window is full, then collects outcomes, oldest first, until half of
+the window is free.
 """
 
 from __future__ import annotations
@@ -21,10 +20,10 @@ from crescando.demo.verbs import submit
 from crescando.errors import OperationError, ReadLostError
 
 WINDOW = 128
-"""Operations that one agent keeps in flight: a few agents fill a scan."""
+"""Maximum operations in flight per agent; large enough for a few agents to fill a shared scan."""
 
 ATTEMPTS_MAX = 8
-"""A read whose owner died is submitted again; so many times, since no demo kills more owners."""
+"""Limit on submissions of a read whose replica failed. The demo kills fewer processes than this."""
 
 OUTCOME_TIMEOUT_S = 30.0
 
@@ -39,24 +38,14 @@ class _Flying:
 
 
 class Agent(threading.Thread):
-    """One client at work.
-
-    Parameters
-    ----------
-    number : int
-    session : Session
-        Used by this agent alone.
-    table_name : str
-    operations : iterator of Operation
-    window : int
-        How many operations it keeps in flight.
+    """A thread that runs a stream of operations on its own session.
 
     Attributes
     ----------
     records : list of Record
-        Grows while the agent works.
+        One per finished operation; grows while the thread runs.
     error : BaseException or None
-        What ended it before its time: a fault of the demo or of the store.
+        The exception that ended the thread early, for the joining thread to raise.
     """
 
     def __init__(
@@ -80,14 +69,14 @@ class Agent(threading.Thread):
         self._flying: deque[_Flying] = deque()
 
     def run(self) -> None:
-        """Submit everything and take every outcome."""
+        """Submit all operations and collect their outcomes."""
         try:
             for operation in self._operations:
                 self._submit(operation, time.monotonic(), 1)
                 if len(self._flying) >= self._window:
                     self._take_until(self._window // 2)
             self._take_until(0)
-        except BaseException as error:  # noqa: BLE001  # It is told by the thread that waits for this one.
+        except BaseException as error:  # noqa: BLE001  # The joining thread raises it.
             self.error = error
 
     def _submit(self, operation: Operation, submitted_s: float, n_attempts: int) -> None:
@@ -110,7 +99,7 @@ class Agent(threading.Thread):
                 outcome = Written(result.position, result.affected, result.rejected)
         except ReadLostError:
             if flying.n_attempts < ATTEMPTS_MAX:
-                # The API's word: nothing was answered, ask again. It is a new submission.
+                # The read had no result, so resubmit it under a new sequence number.
                 self._submit(flying.operation, flying.submitted_s, flying.n_attempts + 1)
                 return
             outcome = Unanswered(f"lost {flying.n_attempts} times")

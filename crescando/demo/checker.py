@@ -1,8 +1,7 @@
-"""Judges a finished run: order, every answer, and every replica.
+"""Check a finished demo run: session order, operation results, ring coverage and replica contents.
 
-Rules of the file: a fault is a sentence for people and a count for programs;
-nothing is forgiven and nothing is repaired. What the store said comes in as
-records and rows; what is right comes from `crescando.demo.replay`.
+Expected values come from the SQLite replay in `crescando.demo.replay`. Violations accumulate in a
+`CheckSummary`.
 """
 
 from __future__ import annotations
@@ -20,35 +19,34 @@ from crescando.demo.replay import Counts, Replay, Rows
 from crescando.types import RING_MAX, KeyRange, ProcessId
 
 N_FAULTS_TOLD = 20
-"""Sentences kept of each kind; the counts are always complete."""
+"""Maximum messages kept per kind of violation. The counts are not capped."""
 
 PlainRows = Callable[[Any], list[tuple[Any, ...]]]
-"""Makes rows, with instants as text, of the store's own answer."""
+"""Converts an `Answer` to tuples, with timestamps as strings."""
 
 
 @dataclass(slots=True)
 class Verdict:
-    """What the checker found.
+    """Counts and descriptions of the violations found.
 
     Attributes
     ----------
     n_checked : int
-        Operations whose answer or counts were compared.
+        Operations compared with SQLite.
     answers_differ : int
-        Reads whose rows, and writes whose counts, are not SQLite's.
+        Reads whose rows, and writes whose row counts, differ from SQLite's.
     unanswered : int
-        Operations whose outcome the store never told.
+        Operations with an unknown outcome.
     order_faults : int
-        Positions that are not unique or contradict a session's order.
+        Log positions that are duplicated or contradict a session's submission order.
     writes_lost : int
-        Acknowledged writes that a replica's rows show not to have happened
-        (loading counts as one write).
+        Acknowledged writes missing from a replica. The initial load counts as one write.
     n_replicas, replicas_differ : int
-        Replicas of ring ranges that were compared, and that differ.
+        Replicas of key ranges that were compared, and those that differ.
     ring_faults : int
-        Ranges without their replicas, or ring positions in no range or in two.
-    told : list of str
-        The first faults of each kind, in words.
+        Under-replicated ranges, gaps or overlaps in the ring, and killed processes that still serve.
+    messages : list of str
+        Descriptions of the first violations of each kind.
     """
 
     n_checked: int = 0
@@ -67,7 +65,7 @@ class Verdict:
         return self.n_replicas > 0 and self.replicas_differ == 0 and self.ring_faults == 0
 
     def tell(self, kind: str, text: str) -> None:
-        """Keep a fault's words, if there are not enough of its kind."""
+        """Record a message, up to `MESSAGES_MAX` per kind."""
         if sum(told.startswith(kind) for told in self.told) < N_FAULTS_TOLD:
             self.told.append(f"{kind}: {text}")
 
@@ -75,22 +73,17 @@ class Verdict:
 def check_order(
     records: Sequence[Record], verdict: Verdict, *, moved_max: int, loaded: Sequence[int] = ()
 ) -> None:
-    """Check that positions are unique and respect each session's own order.
+    """Check that log positions are unique and follow each session's submission order.
 
-    A session's operations have ascending positions in the order of submission.
-    The one exception is a read whose owner died: the client library may send it
-    again, behind later reads, but never across a write of its session.
+    The only exception is a read whose replica failed: the client may resend it after later reads, but never
+    across a write of the same session.
 
     Parameters
     ----------
-    records : sequence of Record
-        Of all sessions, in any order.
-    verdict : Verdict
-        Is added to.
     moved_max : int
-        How many reads the library says that it has sent again.
+        The number of reads that the client reports having resent.
     loaded : sequence of int
-        Positions of the writes that were acknowledged before all of these were submitted.
+        Log positions of the initial load, which must precede all `records`.
     """
     _check_loaded(records, loaded, verdict)
     seen: dict[int, Record] = {}
@@ -127,7 +120,7 @@ def _check_loaded(records: Sequence[Record], loaded: Sequence[int], verdict: Ver
 
 
 def _check_session(own: list[Record], verdict: Verdict) -> None:
-    """Check that every write lies above all that its session submitted before, and below all after."""
+    """Check that no operation of one session is reordered across one of its writes."""
     last_write, last_read = -1, -1
     for record in own:
         position = record.position
@@ -149,7 +142,7 @@ def _check_session(own: list[Record], verdict: Verdict) -> None:
 
 
 def _longest_ascent(positions: Sequence[int]) -> int:
-    """Give the length of the longest strictly ascending subsequence."""
+    """Return the length of the longest strictly increasing subsequence."""
     ends: list[int] = []
     for position in positions:
         at = bisect_left(ends, position)
@@ -164,19 +157,10 @@ def check_answers(
     verdict: Verdict,
     on_checked: Callable[[int], None] = lambda n_checked: None,
 ) -> None:
-    """Execute the operations in SQLite in the order of their positions and compare everything.
+    """Replay the operations in SQLite in log order and compare their results.
 
-    Parameters
-    ----------
-    records : iterable of Record
-        In any order.
-    replay : Replay
-        Holds the rows that were there before; holds all writes afterwards.
-    plain_rows : callable
-    verdict : Verdict
-        Is added to.
-    on_checked : callable
-        Called now and then with the number of operations compared.
+    `replay` must hold the initial rows, and holds the final rows afterwards. `on_checked` periodically
+    receives the number of operations compared.
     """
     known: list[tuple[int, Record]] = []
     for record in records:
@@ -222,7 +206,7 @@ def _difference(record: Record, expected: Rows | Counts, plain_rows: PlainRows) 
 
 @dataclass(frozen=True, slots=True)
 class Replica:
-    """The rows of one ring range on one live process."""
+    """The rows of one key range on one live process."""
 
     process: ProcessId
     key_range: KeyRange
@@ -230,7 +214,7 @@ class Replica:
 
 
 def check_ring(owned: Sequence[tuple[ProcessId, KeyRange]], n_replicas_min: int, verdict: Verdict) -> None:
-    """Check that the owned ranges cover the ring once, each with enough live replicas."""
+    """Check that the key ranges cover the ring exactly once, each with enough live replicas."""
     owners = Counter(key_range for _, key_range in set(owned))
     following = 0
     for key_range, n_owners in sorted(owners.items()):
@@ -247,18 +231,10 @@ def check_ring(owned: Sequence[tuple[ProcessId, KeyRange]], n_replicas_min: int,
 
 
 class ReplicaCheck:
-    """Compares replicas, one at a time, with what SQLite holds at the end.
+    """Compares replicas, one at a time, with the final state of the SQLite replay.
 
-    The rows of SQLite that belong to a range are not computed from a ring
-    function, which would have to be the store's own: every row must be in
-    exactly one range, and every replica of that range must have it.
-
-    Parameters
-    ----------
-    replay : Replay
-        After the last operation.
-    verdict : Verdict
-        Is added to.
+    To stay independent of the store's partitioning function, it does not compute which range a row belongs
+    to. Instead, every row must appear in exactly one range, and in every replica of that range.
     """
 
     def __init__(self, replay: Replay, verdict: Verdict) -> None:
@@ -269,7 +245,7 @@ class ReplicaCheck:
         self._lost: set[int] = set()
 
     def compare(self, replica: Replica) -> None:
-        """Compare one replica of one range."""
+        """Compare a replica's rows with SQLite's, and its keys with those of the range's first replica."""
         self._verdict.n_replicas += 1
         keys: set[Key] = set()
         faults: set[Key] = set()

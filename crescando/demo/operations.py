@@ -1,9 +1,8 @@
-"""What the demo's agents can ask for: plain values, one class per kind of operation.
+"""The demo's operations as plain values, one class per kind.
 
-Rules of the file: an operation knows neither crescando's verbs nor SQL;
-`crescando.demo.verbs` says it to the store and `crescando.demo.replay` to
-SQLite, so that neither can inherit the other's mistake. Instants are texts, and
-every range includes both its ends.
+`crescando.demo.statements` translates them for crescando and `crescando.demo.replay` for SQLite,
+independently, so that the two cannot share a mistake. Timestamps are strings, and ``low`` and ``high`` are
+inclusive.
 """
 
 from __future__ import annotations
@@ -17,29 +16,29 @@ Key = tuple[str, str, int]
 
 
 SHOWN = ("time_hour", "carrier", "flight", "tailnum", "origin", "dest", "departs", "dep_delay", "status")
-"""The columns that reads of flights ask for."""
+"""The columns that most reads select."""
 
 KNOWN_DELAYS = ("n", "n_known", "total", "least", "greatest", "mean")
-"""The names under which `ReadDelays` asks for its aggregates."""
+"""The names of the aggregates of `ReadDelays`."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadKey:
-    """One flight, by its key, with every column."""
+    """Select all columns of one flight by primary key."""
 
     key: Key
 
 
 @dataclass(frozen=True, slots=True)
 class ReadTail:
-    """Every flight of one aircraft; tail numbers are no key."""
+    """Select the flights of one aircraft, by a non-key column."""
 
     tailnum: str
 
 
 @dataclass(frozen=True, slots=True)
 class ReadHours:
-    """Flights of one airport in a range of the partition key."""
+    """Select the flights from one airport in a range of the partition key, ``time_hour``."""
 
     origin: str
     low: str
@@ -48,7 +47,7 @@ class ReadHours:
 
 @dataclass(frozen=True, slots=True)
 class ReadDepartures:
-    """Flights in a range of departure times, which are no key."""
+    """Select the flights in a range of departure times, a non-key column."""
 
     low: str
     high: str
@@ -56,7 +55,7 @@ class ReadDepartures:
 
 @dataclass(frozen=True, slots=True)
 class ReadLate:
-    """Flights to one airport that left very late."""
+    """Select the flights to one airport that departed at least `minutes` late."""
 
     dest: str
     minutes: int
@@ -64,7 +63,7 @@ class ReadLate:
 
 @dataclass(frozen=True, slots=True)
 class ReadCancelled:
-    """Cancelled flights of one airport in a range of departure times."""
+    """Select the cancelled flights from one airport in a range of departure times."""
 
     origin: str
     low: str
@@ -73,7 +72,7 @@ class ReadCancelled:
 
 @dataclass(frozen=True, slots=True)
 class ReadUnknown:
-    """Flights of some carriers in a range of departures that never arrived, or of which nobody knows."""
+    """Select the carriers' flights in a departure range that never arrived or were 2 hours or more late."""
 
     carriers: tuple[str, ...]
     low: str
@@ -82,7 +81,7 @@ class ReadUnknown:
 
 @dataclass(frozen=True, slots=True)
 class ReadDelays:
-    """How many flights of a carrier left in a range of departures, and their known delays in figures."""
+    """Aggregate the departure delays of one carrier in a range of departure times."""
 
     carrier: str
     low: str
@@ -100,7 +99,7 @@ class CancelEvening:
 
 @dataclass(frozen=True, slots=True)
 class DelayKey:
-    """Add minutes to one flight's delay, an unknown delay counting as none."""
+    """Add `minutes` to one flight's delay, treating NULL as zero."""
 
     key: Key
     minutes: int
@@ -108,7 +107,7 @@ class DelayKey:
 
 @dataclass(frozen=True, slots=True)
 class DelayTail:
-    """Add minutes to the delays of one aircraft's flights in some hours; unknown delays stay unknown."""
+    """Add `minutes` to the delays of one aircraft in a range of hours. NULL delays remain NULL."""
 
     tailnum: str
     low: str
@@ -128,7 +127,7 @@ class Magnify:
 
 @dataclass(frozen=True, slots=True)
 class Divide:
-    """Set air time to distance / arrival delay; rows that arrived on time divide by zero and are rejected."""
+    """Set air time to distance / arrival delay. Rows with a zero delay are rejected."""
 
     carrier: str
     low: str
@@ -137,7 +136,7 @@ class Divide:
 
 @dataclass(frozen=True, slots=True)
 class SwapAircraft:
-    """Give the flights of one aircraft in some hours to another: changes what later reads look for."""
+    """Reassign flights in a range of hours to another aircraft. Later reads filter on this column."""
 
     old: str
     new: str
@@ -147,7 +146,7 @@ class SwapAircraft:
 
 @dataclass(frozen=True, slots=True)
 class Withdraw:
-    """Delete a carrier's flight number from some hours."""
+    """Delete the flights with one carrier and flight number in a range of hours."""
 
     carrier: str
     flight: int
@@ -166,14 +165,14 @@ class Purge:
 
 @dataclass(frozen=True, slots=True)
 class Insert:
-    """Add flights; those whose key exists are rejected."""
+    """Insert flights. Rows with an existing key are rejected."""
 
     rows: tuple[Row, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class Upsert:
-    """Add flights, or replace them whole where the key exists."""
+    """Insert flights, replacing rows with the same key."""
 
     rows: tuple[Row, ...]
 
@@ -206,5 +205,5 @@ READS = (
 
 
 def is_read(operation: Operation) -> bool:
-    """Say whether an operation reads."""
+    """Return whether the operation is a read."""
     return isinstance(operation, READS)

@@ -1,4 +1,4 @@
-"""Shows how far the demo is, with live throughput; or nothing, for programs."""
+"""Progress reporting for the demo: terminal bars, or nothing with ``--json``."""
 
 from __future__ import annotations
 
@@ -12,30 +12,30 @@ if TYPE_CHECKING:
 
 
 class Telling(Protocol):
-    """What the story tells while it goes on."""
+    """Receives the progress of the demo's phases."""
 
     def begin(self, phase: str, total: int | None = None) -> None:
-        """Start a phase of `total` steps; None if nobody can know."""
+        """Start a phase of `total` steps, or of unknown length if None."""
         ...
 
     def update(self, done: int, note: str = "") -> None:
-        """State how many steps of the present phase are done."""
+        """Set the number of completed steps in the current phase."""
         ...
 
 
 class Silence:
-    """Tells nothing."""
+    """A `ProgressReporter` that prints nothing."""
 
     def begin(self, phase: str, total: int | None = None) -> None:
-        """Say nothing."""
+        """Do nothing."""
 
     def update(self, done: int, note: str = "") -> None:
-        """Say nothing."""
+        """Do nothing."""
 
 
 @contextmanager
 def bars() -> Iterator[Telling]:
-    """Draw a bar per phase on the terminal while the context lasts."""
+    """Yield a reporter that draws one progress bar per phase."""
     from rich.progress import BarColumn, MofNCompleteColumn, Progress, TextColumn, TimeElapsedColumn
 
     columns = (

@@ -1,4 +1,4 @@
-"""What became of one operation, as its agent saw it."""
+"""The outcome of each demo operation, as recorded by an agent for the checker."""
 
 from __future__ import annotations
 
@@ -10,15 +10,7 @@ from crescando.demo.operations import Operation
 
 @dataclass(frozen=True, slots=True)
 class Answered:
-    """A read's complete answer.
-
-    Attributes
-    ----------
-    position : int
-        Where in the order it was read.
-    answer : Any
-        The store's own answer; `crescando.demo.verbs.plain_rows` makes rows of it.
-    """
+    """A read's log position and its `crescando.Answer`."""
 
     position: int
     answer: Any
@@ -26,7 +18,7 @@ class Answered:
 
 @dataclass(frozen=True, slots=True)
 class Written:
-    """An acknowledged write's position, and how many rows it wrote and rejected."""
+    """An acknowledged write's log position and row counts."""
 
     position: int
     affected: int
@@ -35,26 +27,21 @@ class Written:
 
 @dataclass(frozen=True, slots=True)
 class Unanswered:
-    """An operation whose outcome the store did not tell."""
+    """An operation that ended in an error instead of a result."""
 
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class Record:
-    """One operation from submission to outcome.
+    """One operation and its outcome.
 
     Attributes
     ----------
-    agent : int
     sequence : int
-        Place in the agent's own submissions. A read that was submitted again
-        has the place of its last submission.
-    operation : Operation
-    outcome : Answered, Written or Unanswered
+        Index in the agent's submission order. A retried read has the index of its last submission.
     latency_s : float
-        From the first submission until the agent held the outcome.
-    n_attempts : int
+        Time from the first submission until the agent collected the outcome.
     """
 
     agent: int
@@ -66,5 +53,5 @@ class Record:
 
     @property
     def position(self) -> int | None:
-        """The position that the store reports, if it reported one."""
+        """The operation's log position, or None if it has no result."""
         return None if isinstance(self.outcome, Unanswered) else self.outcome.position

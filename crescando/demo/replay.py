@@ -1,9 +1,7 @@
-"""The same operations in SQLite, one at a time: what every answer must equal.
+"""Execute the demo's operations serially in SQLite to obtain the expected results.
 
-Rules of the file: everything said to SQLite is written here by hand; nothing
-of crescando but the demo's own vocabulary is imported. Each row carries the
-position of the acknowledged write that wrote it last, so that a difference at
-the end can be laid at one write's door.
+The SQL is written independently of crescando's own SQL layer. Each row has an extra ``writer`` column with
+the log position of its last write, so that a difference in the final state can be attributed to that write.
 """
 
 from __future__ import annotations
@@ -39,7 +37,7 @@ from crescando.demo.operations import (
 )
 
 LOADED = 0
-"""The writer of rows that no operation has written since they were loaded."""
+"""The ``writer`` of rows that are unchanged since the initial load."""
 
 KEY_IS = "time_hour = :hour AND carrier = :carrier AND flight = :flight"
 
@@ -50,32 +48,26 @@ INDEXES = (
     ("carrier", "departs"),
     ("dest", "dep_delay"),
 )
-"""SQLite is given what it needs to keep up; crescando has no index at all."""
+"""Secondary indexes that keep the SQLite replay fast. The crescando table has none."""
 
 
 @dataclass(frozen=True, slots=True)
 class Rows:
-    """What a read gives, in no order."""
+    """The expected rows of a read, in any order."""
 
     rows: list[tuple[Any, ...]]
 
 
 @dataclass(frozen=True, slots=True)
 class Counts:
-    """What a write does."""
+    """The expected row counts of a write."""
 
     affected: int
     rejected: int
 
 
 class Replay:
-    """SQLite with the flights in it.
-
-    Parameters
-    ----------
-    flights : Flights
-        What the table holds before the first operation.
-    """
+    """An in-memory SQLite database, initially holding `flights`."""
 
     def __init__(self, flights: Flights) -> None:
         self._connection = sqlite3.connect(":memory:", isolation_level=None)
@@ -95,7 +87,7 @@ class Replay:
         return self._connection.execute(text, values)
 
     def execute(self, operation: Operation, position: int) -> Rows | Counts:
-        """Execute one operation; they come in ascending position."""
+        """Execute one operation. Calls must be in log order."""
         match operation:
             case Insert(rows):
                 return self._insert(rows, position)
@@ -187,7 +179,7 @@ class Replay:
                 values = {"old": old, "new": new, "low": low, "high": high}
             case _:
                 raise TypeError(f"{operation!r} is not an update")
-        # `fails` is NULL where an operand is: then the assignment gives NULL, which is no failure.
+        # A NULL operand makes `fails` NULL. The assignment then yields NULL, so the row is not rejected.
         (rejected,) = self._run(
             f"SELECT count(*) FROM flights WHERE ({where}) AND coalesce({fails}, 0)", values
         ).fetchone()
@@ -221,12 +213,12 @@ class Replay:
         return Counts(len(gone), 0)
 
     def table(self) -> dict[Key, Row]:
-        """Give every row by its key."""
+        """Return all rows by primary key."""
         rows = self._run(f"SELECT {', '.join(NAMES)} FROM flights")
         return {row[:3]: row for row in rows}
 
     def writer_of(self, key: Key) -> int:
-        """Give the position of the last write to a row, also if that deleted it; -1 if there is none."""
+        """Return the log position of the last write or deletion of a row, or -1 if there was none."""
         hour, carrier, flight = key
         values = {"hour": hour, "carrier": carrier, "flight": flight}
         found = self._run(f"SELECT writer FROM flights WHERE {KEY_IS}", values).fetchone()

@@ -1,4 +1,4 @@
-"""What a run of the demo showed: for people a table, for programs JSON."""
+"""The result of a demo run, as a table or as JSON."""
 
 from __future__ import annotations
 
@@ -11,24 +11,22 @@ from crescando.demo.checker import Verdict
 from crescando.demo.record import Record
 
 IN_FLIGHT_MIN = 100
-"""A failure with fewer operations in flight would show little."""
+"""Minimum operations in flight for a kill to be a meaningful test."""
 
 PER_SCAN_MIN = 50
-"""Operations that must have shared one scan at the peak."""
+"""The busiest scan must serve at least this many operations for the run to pass."""
 
 
 @dataclass(frozen=True, slots=True)
 class Kill:
-    """One failure that was injected.
+    """One injected process failure.
 
     Attributes
     ----------
     what, process : str
-        Its part, such as ``lead router``, and which process it was.
-    after_operations : int
-        How many operations had their outcome.
-    in_flight : int
-        How many were submitted and had none.
+        The victim's role, such as ``lead router``, and its process id.
+    after_operations, in_flight : int
+        Operations finished and outstanding at the time of the kill.
     """
 
     what: str
@@ -39,21 +37,16 @@ class Kill:
 
 @dataclass(frozen=True, slots=True)
 class Report:
-    """Everything a run found.
+    """The measurements and check results of one run.
 
     Attributes
     ----------
-    seed, rows : int
-    records : sequence of Record
     elapsed_s : float
-        From the first submission to the last outcome.
-    kills : tuple of Kill
-    kills_wanted : int
+        Time from the first submission to the last outcome.
     operations_per_scan : int
-        The most operations that shared one scan of one storage process.
-    verdict : Verdict
+        The most operations that shared one scan on a storage process.
     phases_s : dict
-        How long each part of the demo took, in seconds.
+        The duration of each phase, in seconds.
     """
 
     seed: int
@@ -68,21 +61,21 @@ class Report:
 
     @property
     def throughput_ops_s(self) -> float:
-        """Operations with an outcome per second, failures and all."""
+        """Finished operations per second over the whole workload, including failovers."""
         return len(self.records) / self.elapsed_s if self.elapsed_s > 0 else 0.0
 
     def latency_s(self, share: float) -> float:
-        """Give the latency that `share` of the operations did not exceed."""
+        """Return a latency quantile; `share` is between 0 and 1."""
         ordered = sorted(record.latency_s for record in self.records)
         return ordered[min(len(ordered) - 1, int(share * len(ordered)))] if ordered else 0.0
 
     @property
     def in_flight_at_kill(self) -> int:
-        """Operations in flight at the kill that had the fewest."""
+        """The fewest operations in flight at any kill."""
         return min((kill.in_flight for kill in self.kills), default=0)
 
     def failures(self) -> tuple[str, ...]:
-        """Say what the demo promised and this run did not show; empty for a good run."""
+        """Return a message for each failed check; none if the run passed."""
         verdict = self.verdict
         promises = (
             (verdict.writes_lost == 0, f"{verdict.writes_lost} acknowledged writes lost"),
@@ -114,7 +107,7 @@ class Report:
         return tuple(text for holds, text in promises if not holds)
 
     def to_json(self) -> str:
-        """Give one JSON object."""
+        """Return the report as one JSON object."""
         verdict = self.verdict
         return json.dumps(
             {
@@ -149,7 +142,7 @@ class Report:
         )
 
     def lines(self) -> list[tuple[str, str]]:
-        """Give the table's rows: what, and how much."""
+        """Return the ``(label, value)`` rows of the summary table."""
         verdict = self.verdict
         kinds = Counter(type(record.operation).__name__ for record in self.records)
         n_reads = sum(count for kind, count in kinds.items() if kind.startswith("Read"))
@@ -177,7 +170,7 @@ class Report:
         ]
 
     def closing(self) -> list[str]:
-        """Give the sentences that end the demo."""
+        """Return the summary lines that are printed last."""
         verdict = self.verdict
         return [
             f"{verdict.writes_lost} acknowledged writes lost",
@@ -187,7 +180,7 @@ class Report:
 
 
 def print_report(report: Report) -> None:
-    """Print the table, what differs if anything does, and the closing sentences."""
+    """Print the table, any violations and the closing summary."""
     from rich.console import Console
     from rich.table import Table
     from rich.text import Text

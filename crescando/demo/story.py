@@ -1,8 +1,8 @@
-"""The demo from beginning to end: load, work, break, and check everything.
+"""Run the demo through the public API: load the flights, run a workload while killing processes, and check
+it.
 
-Rules of the file: it opens a store through the public API alone and holds the
-order of events; what is asked lies in `workload`, how in `verbs`, who asks in
-`agents`, and who judges in `checker`.
+`workload` generates the operations, `agents` submit them through `statements`, and `checker` verifies the
+outcomes.
 """
 
 from __future__ import annotations
@@ -32,29 +32,30 @@ from crescando.types import FULL_RING, KeyRange, ProcessId
 ROUTERS, STORAGES, SUPERS, REPLICATION = 3, 4, 1, 3
 
 LOOK_EVERY_S = 0.02
-"""How often the story looks at its agents; the bar moves that often."""
+"""Interval between progress updates and checks for a due kill."""
 
 LOAD_TIMEOUT_S = 120.0
 
 Kills = Callable[[ProcessId], object]
-"""Kills a process, which is not warned."""
+"""Kills a process without a clean shutdown."""
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What a run of the demo does.
+    """The parameters of a demo run.
 
     Parameters
     ----------
     seed : int
-        Decides every operation; the interleaving of agents is the threads' own.
+        Determines the operations, but not the interleaving of the agents' threads.
     operations : int
-        How many the agents ask for, all together.
+        The total over all agents.
     agents : int
+        The number of concurrent clients.
     rows : int or None
-        How many flights to load; None for all.
+        The number of flights to load; None for all.
     replication : int
-        Copies of each row, before anything is killed.
+        Replicas of each row before any process is killed.
     """
 
     seed: int = 1
@@ -68,9 +69,9 @@ class Plan:
 class _Failure:
     what: str
     after: float
-    """Share of the operations after which it comes."""
+    """The fraction of the operations that must finish before this failure."""
     pick: Callable[[Any, random.Random], ProcessId | None]
-    """Chooses the process, given the cluster and chance; None if it cannot be told now."""
+    """Chooses the victim, or returns None if it is not known yet."""
 
 
 def _lead_router(cluster: Any, _: random.Random) -> ProcessId | None:
@@ -79,7 +80,7 @@ def _lead_router(cluster: Any, _: random.Random) -> ProcessId | None:
 
 
 def _some_owner(cluster: Any, chance: random.Random) -> ProcessId:
-    """Give any storage process that holds rows."""
+    """Return a random storage process that holds a replica."""
     owners: set[ProcessId] = {process for process, _ in cluster.replicas(TABLE)}
     return chance.choice(sorted(owners))
 
@@ -88,17 +89,7 @@ FAILURES = (_Failure("lead router", 0.35, _lead_router), _Failure("storage proce
 
 
 class Saboteur:
-    """Kills processes when their time has come and enough operations are in flight.
-
-    Parameters
-    ----------
-    cluster : Cluster
-    agents : sequence of Agent
-    plan : Plan
-        Its seed chooses among equals.
-    kill : callable
-        Kills a process.
-    """
+    """Injects each of `FAILURES` once it is due and enough operations are in flight."""
 
     def __init__(self, cluster: Any, agents: Sequence[Agent], plan: Plan, kill: Kills) -> None:
         self._cluster = cluster
@@ -110,14 +101,14 @@ class Saboteur:
         self.killed: list[ProcessId] = []
 
     def look(self, n_done: int) -> None:
-        """Kill the next process, if it is time and it would matter."""
+        """Kill the next victim if it is due after `n_done` operations."""
         if not self._due or n_done < self._due[0][1]:
             return
         failure = self._due[0][0]
         try:
             process = failure.pick(self._cluster, self._chance)
         except CrescandoError:
-            # While the routers choose a new leader nobody may answer in time; the next look asks again.
+            # Requests can time out during a leader election; the next poll retries.
             return
         in_flight = sum(agent.session.in_flight() for agent in self._agents)
         if process is None or in_flight < IN_FLIGHT_MIN:
@@ -140,21 +131,10 @@ def run(
     open_store: Callable[..., Any] | None = None,
     kill: Kills | None = None,
 ) -> Report:
-    """Run the demo.
+    """Run the demo and return its report.
 
-    Parameters
-    ----------
-    plan : Plan
-    progress : Telling
-    open_store : callable or None
-        Opens the store, with the arguments of `crescando.open`, which is the default.
-    kill : callable or None
-        Kills a process of it; by default its cluster does.
-
-    Returns
-    -------
-    Report
-        Its `failures` are empty if everything held.
+    `open_store` takes the arguments of `crescando.open`, which is the default. `kill` defaults to
+    ``store.cluster.kill``.
     """
     clock = _Phases(progress)
     with clock.phase("reading the flights"):
@@ -189,7 +169,7 @@ def run(
 
 
 class _Phases:
-    """Tells and times the parts of the demo."""
+    """Announces and times the phases of the demo."""
 
     def __init__(self, progress: Telling) -> None:
         self._progress = progress
@@ -205,7 +185,7 @@ class _Phases:
 
 @contextmanager
 def _no_collector() -> Iterator[None]:
-    """Keep the cyclic garbage collector from walking a million records again and again."""
+    """Suspend the cyclic garbage collector, which would repeatedly traverse the accumulated records."""
     gc.collect()
     gc.freeze()
     gc.disable()
@@ -217,7 +197,7 @@ def _no_collector() -> Iterator[None]:
 
 
 def _load(store: Any, flights: Flights, progress: Telling) -> tuple[int, ...]:
-    """Load the flights; give the positions of the writes that did it."""
+    """Create and fill the table, and return the log positions of the writes."""
     store.create_table(table_schema())
     result = store.table(TABLE).insert(batch_of(flights)).result(LOAD_TIMEOUT_S)
     progress.update(result.affected)
@@ -232,7 +212,7 @@ def _load(store: Any, flights: Flights, progress: Telling) -> tuple[int, ...]:
 def _work(
     store: Any, workload: Workload, plan: Plan, progress: Telling, kill: Kills
 ) -> tuple[list[Record], float, Saboteur]:
-    """Let the agents work while processes die; give what they saw and how long it took."""
+    """Run the agents while injecting failures. Return their records, the elapsed time and the injector."""
     share, rest = divmod(plan.operations, plan.agents)
     agents = [
         Agent(
@@ -267,7 +247,7 @@ def _work(
 
 
 class _Rate:
-    """Operations per second over the last second or so."""
+    """Throughput over a sliding window of about one second."""
 
     def __init__(self, began_s: float) -> None:
         self._seen: list[tuple[float, int]] = [(began_s, 0)]
@@ -289,7 +269,7 @@ def _check_replicas(
     verdict: Verdict,
     progress: Telling,
 ) -> None:
-    """Compare every live replica of every ring range with SQLite, and make sure that the dead stay silent."""
+    """Compare every live replica with SQLite, and check that killed processes no longer serve reads."""
     n_dead = sum(process.role == "storage" for process in killed)
     check_ring(owned, replication - n_dead, verdict)
     check = ReplicaCheck(replay, verdict)
@@ -325,10 +305,10 @@ def _all_of(statistics: object, name: str) -> Iterator[int]:
 
 
 def most_of(statistics: object, name: str) -> int:
-    """Give the greatest counter of a name, wherever it is in a cluster's statistics."""
+    """Return the maximum of all counters called `name` in nested statistics."""
     return max(_all_of(statistics, name), default=0)
 
 
 def total_of(statistics: object, name: str) -> int:
-    """Give the sum of the counters of a name, wherever they are in a cluster's statistics."""
+    """Return the sum of all counters called `name` in nested statistics."""
     return sum(_all_of(statistics, name))

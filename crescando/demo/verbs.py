@@ -1,7 +1,6 @@
-"""How the demo's operations are said to crescando.
+"""Translate the demo's operations into calls of the public table API.
 
-Rules of the file: only the public API. Expressions and WHERE texts are used
-side by side, since applications use both and they must mean the same.
+Some predicates are expressions and others are SQL strings, so that the demo checks both forms.
 """
 
 from __future__ import annotations
@@ -55,7 +54,7 @@ from crescando.demo.workload import INSTANT
 TABLE = "flights"
 
 YEAR = (datetime(2013, 1, 1, tzinfo=UTC), datetime(2014, 1, 1, tzinfo=UTC))
-"""What the ring is spread over; the last hours of the year lie beyond it, in UTC, and are clamped."""
+"""The bounds of the range partition. The year's last flights fall in 2014 in UTC and are clamped."""
 
 ROWS_AS_ARRAYS_MIN = 1_000
 
@@ -63,7 +62,7 @@ INSTANT_NAMES = frozenset(field.name for field in FIELDS if field.type == "times
 
 
 def table_schema() -> TableSchema:
-    """Give the table of flights: unique by scheduled hour, carrier and number, spread by hour."""
+    """Return the schema of the flights table, range-partitioned by scheduled hour."""
     low, high = (int(bound.timestamp()) * 1_000_000 for bound in YEAR)
     return TableSchema(
         TABLE,
@@ -76,12 +75,12 @@ def table_schema() -> TableSchema:
 
 @lru_cache(maxsize=1 << 20)
 def instant(text: str) -> datetime:
-    """Give the instant that a text names."""
+    """Parse a timestamp string as UTC."""
     return datetime.strptime(text, INSTANT).replace(tzinfo=UTC)
 
 
 def batch_of(flights: Flights) -> dict[str, Any]:
-    """Give flights as a dict of columns: lists, and for instants NumPy's, which are UTC."""
+    """Return the columns for a bulk insert, with timestamps as NumPy arrays in UTC."""
     return {
         field.name: _instants(flights.columns[field.name])
         if field.type == "timestamp"
@@ -95,7 +94,7 @@ def _instants(values: list[Value]) -> NDArray[np.datetime64]:
 
 
 def dicts_of(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
-    """Give rows as dicts."""
+    """Convert rows to dicts with datetime values."""
     return [
         {
             name: instant(str(value)) if name in INSTANT_NAMES else value
@@ -106,9 +105,9 @@ def dicts_of(rows: tuple[Row, ...]) -> list[dict[str, Any]]:
 
 
 def plain_rows(answer: Answer) -> list[tuple[Any, ...]]:
-    """Give an answer's rows with instants as text, as SQLite has them.
+    """Return an answer's rows with timestamps as strings, for comparison with SQLite.
 
-    Small answers are taken as rows and large ones as arrays: two forms of the API, one truth.
+    Small answers are read as rows and large ones as arrays, which exercises both accessors.
     """
     if len(answer) < ROWS_AS_ARRAYS_MIN:
         columns: list[Any] = list(zip(*answer.rows(), strict=True)) or [() for _ in answer.names]
@@ -122,7 +121,7 @@ def plain_rows(answer: Answer) -> list[tuple[Any, ...]]:
 
 @lru_cache(maxsize=1 << 20)
 def _text(value: datetime) -> str:
-    # Not INSTANT, which would hide a fraction of a second that must not be there.
+    # Formatting with TIME_FORMAT would hide a spurious fraction of a second.
     return value.isoformat().replace("+00:00", "Z")
 
 
@@ -137,7 +136,7 @@ def _plain_column(values: NDArray[Any]) -> list[Any]:
 
 
 def submit(table: Table, operation: Operation) -> ReadHandle[Answer] | WriteHandle:
-    """Submit one operation without waiting; give its handle."""
+    """Submit an operation without waiting, and return its handle."""
     match operation:
         case Insert(rows):
             return table.insert(dicts_of(rows))

@@ -1,7 +1,6 @@
-"""What the demo's agents ask for: a seeded stream of mixed operations each.
+"""Generate a seeded stream of mixed operations for each demo agent.
 
-Rules of the file: all chance comes from the seed, and nothing depends on an
-answer, so that a stream is the same whatever the store does.
+Streams depend only on the seed and the flights, never on results, so they are reproducible.
 """
 
 from __future__ import annotations
@@ -54,25 +53,18 @@ WEIGHTS: dict[type[Operation], int] = {
     Insert: 3,
     Upsert: 2,
 }
-"""How often each is asked for, in percent: three quarters of the stream are reads."""
+"""The share of each operation, in percent. About three quarters are reads."""
 
 N_HOT_DAYS = 10
 N_HOT_TAILS = 40
 HOT_SHARE = 0.5
-"""Half of all choices fall on a few days and aircraft, so that operations meet on the same rows."""
+"""The fraction of choices that go to a few hot days and aircraft, so that operations contend for rows."""
 
 INSTANT = "%Y-%m-%dT%H:%M:%SZ"
 
 
 class Workload:
-    """Streams of operations over some flights.
-
-    Parameters
-    ----------
-    flights : Flights
-        What is in the table at the start.
-    seed : int
-    """
+    """Draws operation arguments from the initial `flights`, skewed towards a hot set."""
 
     def __init__(self, flights: Flights, seed: int) -> None:
         self._seed = seed
@@ -82,7 +74,7 @@ class Workload:
         self._dests = sorted({str(value) for value in flights.columns["dest"]})
         self._carriers = sorted({str(value) for value in flights.columns["carrier"]})
         chance = random.Random(f"{seed}/hot")
-        # Hot days and tails are taken from one flight each, so that they meet.
+        # Take hot days and aircraft from the same flights, so that the two sets overlap.
         hot = [chance.randrange(len(flights)) for _ in range(4 * N_HOT_TAILS)]
         tails = [flights.columns["tailnum"][index] for index in hot]
         self._hot_tails = [str(tail) for tail in tails if tail is not None][:N_HOT_TAILS]
@@ -91,14 +83,7 @@ class Workload:
         self._hot_keys = [key for key in self._keys if key[0][:10] in days]
 
     def stream(self, agent: int, n_operations: int) -> Iterator[Operation]:
-        """Give one agent's operations, the same for the same seed.
-
-        Parameters
-        ----------
-        agent : int
-            Its number, from 0.
-        n_operations : int
-        """
+        """Yield the operations of the agent with the given number."""
         chance = random.Random(f"{self._seed}/{agent}")
         maker = _Maker(self, chance, agent)
         kinds = chance.choices(list(WEIGHTS), weights=list(WEIGHTS.values()), k=n_operations)
@@ -106,34 +91,34 @@ class Workload:
             yield maker.make(kind)
 
     def tail(self, chance: random.Random) -> str:
-        """Give a tail number."""
+        """Return a random tail number."""
         return chance.choice(self._hot_tails if chance.random() < HOT_SHARE else self._tails)
 
     def key(self, chance: random.Random) -> Key:
-        """Give the key of a flight of the file."""
+        """Return the key of a random initial flight."""
         return chance.choice(self._hot_keys if chance.random() < HOT_SHARE else self._keys)
 
     def midnight(self, chance: random.Random) -> datetime:
-        """Give the beginning of a day with flights."""
+        """Return the start of a random day."""
         if chance.random() < HOT_SHARE:
             return datetime.strptime(chance.choice(self._hot_days), "%Y-%m-%d")
         return datetime(2013, 1, 1) + timedelta(days=chance.randrange(365))
 
     def origin(self, chance: random.Random) -> str:
-        """Give an airport of New York."""
+        """Return a random origin airport."""
         return chance.choice(self._origins)
 
     def dest(self, chance: random.Random) -> str:
-        """Give an airport elsewhere."""
+        """Return a random destination airport."""
         return chance.choice(self._dests)
 
     def carrier(self, chance: random.Random) -> str:
-        """Give a carrier."""
+        """Return a random carrier."""
         return chance.choice(self._carriers)
 
 
 class _Maker:
-    """Makes one agent's operations."""
+    """Builds one agent's operations with random arguments."""
 
     def __init__(self, workload: Workload, chance: random.Random, agent: int) -> None:
         self._of = workload
@@ -185,24 +170,24 @@ class _Maker:
         return tuple(self._carrier() for _ in range(self._chance.randrange(1, 4)))
 
     def _minutes(self, n_minutes_max: int) -> tuple[str, str]:
-        """Give a closed range of instants to the minute, beginning somewhere in a day."""
+        """Return a random inclusive time range in whole minutes."""
         low = self._of.midnight(self._chance) + timedelta(minutes=self._chance.randrange(24 * 60))
         high = low + timedelta(minutes=self._chance.randrange(1, n_minutes_max + 1))
         return low.strftime(INSTANT), high.strftime(INSTANT)
 
     def _hours(self, n_hours_max: int) -> tuple[str, str]:
-        """Give a closed range of full hours."""
+        """Return a random inclusive time range in whole hours."""
         low = self._of.midnight(self._chance) + timedelta(hours=self._chance.randrange(24))
         high = low + timedelta(hours=self._chance.randrange(n_hours_max))
         return low.strftime(INSTANT), high.strftime(INSTANT)
 
     def _evening(self) -> tuple[str, str]:
-        """Give New York's evening, 18:00 to 22:00 in winter, which begins at 23:00 UTC."""
+        """Return the four hours from 23:00 UTC on a random day: 18:00 to 22:00 in New York in winter."""
         low = self._of.midnight(self._chance) + timedelta(hours=23)
         return low.strftime(INSTANT), (low + timedelta(hours=4)).strftime(INSTANT)
 
     def _rows(self) -> tuple[Row, ...]:
-        """Give one to four flights with different keys, some of flights that are or were there."""
+        """Return one to four rows with distinct keys, some of which reuse the key of an initial flight."""
         rows = [self._row() for _ in range(self._chance.randrange(1, 5))]
         return tuple({row[:3]: row for row in rows}.values())
 
@@ -212,7 +197,7 @@ class _Maker:
         if chance.random() < 0.3:
             time_hour, carrier, flight = self._key()
         else:
-            # Charter flights, whose numbers tell agents apart.
+            # A new key, with a flight number in a range reserved for this agent.
             hour = self._of.midnight(chance) + timedelta(hours=chance.randrange(24))
             time_hour, carrier = hour.strftime(INSTANT), "XX"
             flight = 100_000 * (self._agent + 1) + self._n_made

@@ -62,7 +62,7 @@ class Options:
 
 @dataclass(slots=True)
 class Findings:
-    """Messages for the report, keyed by topic so that a second pass does not repeat them."""
+    """The notes and warnings of a load report, keyed by topic so that a second pass does not repeat them."""
 
     notes: dict[object, str] = field(default_factory=dict)
     warnings: dict[object, str] = field(default_factory=dict)
@@ -71,12 +71,12 @@ class Findings:
     """The files of a folder or pattern; empty for a single file."""
 
     def place(self, line: int) -> str:
-        """Describe a line number of a `Batch`."""
+        """Format a `Batch` line number for a message, with its file if there are several."""
         index, line = divmod(line, FILE_STRIDE)
         return (f"{self.files[index]}, " if self.files else "") + f"{self.unit} {line}"
 
     def locate(self, error: FileError) -> FileError:
-        """Replace the line number of a `Batch` in an error with the file and its own line."""
+        """Split an error's `Batch` line number into the file and the line within it."""
         error.unit = self.unit
         if self.files and error.line and not error.path:
             index, error.line = divmod(error.line, FILE_STRIDE)
@@ -90,7 +90,11 @@ class Findings:
 
 
 class Cells(NamedTuple):
-    """Dictionary-encoded fields, so that each distinct string is parsed once. Unquoted ``""`` is NULL."""
+    """One column of a batch as dictionary-encoded strings, so that each distinct one is parsed once.
+
+    `values` is the dictionary, `quoted` flags its entries, and `codes` has one index per row. An unquoted
+    empty string is NULL.
+    """
 
     values: Any
     quoted: Mask
@@ -124,13 +128,13 @@ class Batch(NamedTuple):
 
 
 class Input(Protocol):
-    """The rows of a load. Each batch passes through `observe`, `decide` and `convert`."""
+    """The rows of a load. Each batch passes through `observe`, `decide` and `convert`, driven by `load`."""
 
     def batches(self) -> Iterator[Batch]:
         """Yield all rows from the start."""
 
     def observe(self, batch: Batch) -> Batch:
-        """Take note of a batch, and return it in the form that `convert` takes."""
+        """Add a batch to type inference, and return it in the form that `convert` takes."""
 
     def decide(self) -> tuple[dict[str, DataType], bool]:
         """Return the types for the rows so far, and whether batches converted earlier are still correct."""

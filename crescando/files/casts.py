@@ -23,7 +23,7 @@ def arrow_type(kind: DataType) -> Any:
 
 
 def is_spelled(stored: Any) -> bool:
-    """Return whether values of a type can enter a string column without ``--type``."""
+    """Return whether an Arrow type is formatted for a string column even without ``--type``."""
     types = pa.types
     tests = is_wide, is_uuid, types.is_time, types.is_duration, types.is_nested
     return any(test(stored) for test in tests)
@@ -58,7 +58,7 @@ def cast(array: Any, kind: DataType, timezone: str | None) -> Any:
     if kind.is_number and stored == pa.string() and not matches(array.drop_null(), _NUMBER).all():
         raise ValueError
     if kind.is_exact and (is_number or stored == pa.string()) and not types.is_integer(stored):
-        # Arrow rounds floats to a decimal's scale. Their shortest spelling is what the writer meant.
+        # Arrow rounds floats to a decimal's scale; their shortest string is the intended value.
         is_lossless = types.is_floating(stored) and kind.is_integer
         return array.cast(target) if is_lossless else _exact(array.cast(pa.string()), kind)
     if kind.is_decimal and types.is_integer(stored):

@@ -39,7 +39,7 @@ class _File:
         ranges = {name: each for name, each in _index_ranges(schema) if name not in self.types}
         self.ranges = {name: each for name, each in ranges.items() if n_rows in (None, len(each))}
         self.lost = ranges.keys() - self.ranges.keys()
-        """Indexes of a larger frame, as each file of a partitioned one records them."""
+        """Range indexes that cover more rows than this file has, as in one part of a partitioned frame."""
         self.types = dict.fromkeys(self.ranges, pa.int64()) | self.types
 
     def batches(self, wanted: Sequence[str]) -> Iterator[Batch]:

@@ -19,7 +19,7 @@ class Columns:
         self.table, self.existing, self._options = table, existing, options
         self.targets: dict[str, str | None] = {}
         self.repeated: set[str] = set()
-        """The columns that were offered again after their registration."""
+        """Names that `add` received more than once."""
 
     def add(self, names: Collection[str]) -> list[str]:
         """Register columns, and return those that are new and not ignored."""

@@ -1,7 +1,7 @@
 """The CSV and TSV reader.
 
 Arrow parses the fields as strings. It accepts misplaced quotes and reports neither line numbers nor which
-fields were quoted, so `_Scan` locates the quotes and records of each block first.
+fields were quoted, so `_BlockIndex` locates the quotes and records of each block first.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ from crescando.files.layout import STRAY_QUOTE, detect, quoted_field
 from crescando.files.rows import check_totals, filtered, without_headers
 from crescando.files.source import RECORD_BYTES_MAX, Block, Source, count_lines, line_ends, pieces
 
-# Neither byte occurs in UTF-8.
+# Placeholders for an opening quote and for NUL. Neither byte occurs in UTF-8.
 _QUOTED = b"\xff"
 _NUL = b"\xfe"
 
@@ -42,7 +42,7 @@ _NONE = np.zeros(0, np.int64)
 
 
 class _Scan:
-    """The complete records of a block. `rest` is a last record whose quote is still open."""
+    """The quote and record offsets of a block. `rest` is a trailing record whose quote is still open."""
 
     def __init__(self, data: bytes, line: int, delimiter: str, quote: str) -> None:
         self.data, self.line, self.rest = data, line, b""

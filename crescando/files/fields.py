@@ -1,4 +1,8 @@
-"""Classification of one column's fields in a batch, and their conversion under a `Rule`."""
+"""Classification of one column's fields in a batch, and their conversion under a `ColumnRule`.
+
+`inference` collects the classifications and decides the rules. A *form* is a named syntax, such as those in
+`numbers.FORMS`; a *marker* is a string that may stand for NULL.
+"""
 
 from __future__ import annotations
 
@@ -31,7 +35,11 @@ _DAY = 86_400_000_000
 
 @dataclass(slots=True)
 class Rule:
-    """How a column is read. `mark`, `order` and `nulls` are set only once a value depends on them."""
+    """How a column is parsed.
+
+    `mark` is the decimal separator, and `order` is ``dmy`` or ``mdy``. They and `nulls` are set only once a
+    value depends on them.
+    """
 
     type: DataType
     mark: str = ""
@@ -50,7 +58,7 @@ class Rule:
 
 
 class Fields:
-    """The distinct fields of a column. `markers` and `forms` hold indices into them."""
+    """The distinct fields of a column. `markers`, `present` (non-markers) and `forms` index into them."""
 
     def __init__(self, name: str, cells: Cells, lines: Indices, markers: Sequence[str]) -> None:
         self.name, self.cells, self._lines = name, cells, lines

@@ -1,7 +1,8 @@
 """Type inference for formats that store values as strings.
 
-Every value contributes to its column's profile, and rules are derived from the profiles after each batch.
-The final rules therefore depend on the whole file and not on a sample.
+Every value contributes to its column's profile, and a `ColumnRule` is derived from each profile after each
+batch. The final rules therefore depend on the whole file and not on a sample. `fields` classifies values into
+forms, most of which are named by example, as in `numbers.FORMS`.
 """
 
 from __future__ import annotations
@@ -42,7 +43,7 @@ def _as_string(name: str) -> str:
 
 
 class _Profile:
-    """What is known about a column. `facts` maps each form or property to its first line and value."""
+    """Evidence for a column's type. `facts` maps each form or property to its first line and value."""
 
     def __init__(self, name: str, declared: DataType | None, date_format: str | None) -> None:
         self.name, self.declared, self.date_format = name, declared, date_format
@@ -295,7 +296,7 @@ class StringInput:
             self._widen(profile, "time range", "may be a range of times instead of having a UTC offset")
         elif family != "date" and is_selective and self._is_quoted(profile, forms):
             if self._names and not self._layout:
-                # People cannot tell text cells from numeric ones at a glance.
+                # In a spreadsheet, text cells look like numeric ones, so this deserves a warning.
                 self._widen(profile, forms[0], "is in a text cell", "--type converts it")
             else:
                 self._note(profile, "string, because its values are quoted (--type converts them)")
@@ -423,7 +424,9 @@ class StringInput:
         return Rule(DataType.TIMESTAMP_NTZ if "naive" in kinds else DataType.DATE, order=order)
 
     def _is_null(self, profile: _Profile, key: tuple[str, bool], proven: set[tuple[str, bool]]) -> bool:
-        """Decide a marker in a string column. `proven` are those that occur in columns of other types."""
+        """Return whether a NULL marker is NULL in a string column. `proven` markers also occur in typed
+        columns.
+        """
         marker, quoted = key
         if quoted and not self._quotes_all:
             return not self._layout and marker in (self._options.null or ())

@@ -19,7 +19,7 @@ _TOKEN_MAX = 16
 
 
 class Cursor:
-    """A position in a file."""
+    """A read position in a JSON file, with a buffer that holds the current chunk."""
 
     def __init__(self, source: Source) -> None:
         self._chunks = source.decoded()

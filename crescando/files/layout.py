@@ -1,4 +1,4 @@
-"""Detection of a delimited file's delimiter, title and header from its first records."""
+"""Detection of a table's delimiter, title lines and header from the first records of a CSV file or sheet."""
 
 from __future__ import annotations
 

@@ -1,7 +1,8 @@
 """Atomic loading of a file into a table.
 
-Rows are staged while the file is read. If a later row changes how earlier ones must be read, the attempt
-is discarded, the rest of the file is only profiled, and a second pass stages it under the final rules.
+Rows are staged in a bulk load while the file is read. If a later row changes how earlier ones must be read,
+the attempt is discarded, the rest of the file is only profiled, and a second pass stages it under the final
+rules.
 """
 
 from __future__ import annotations

@@ -16,7 +16,7 @@ FOOTER_ROWS = 10
 
 
 def filtered(batch: Batch, kept: Mask) -> Batch:
-    """Return some rows of a batch, without the values that only the others have."""
+    """Return the kept rows of a batch, and drop unused dictionary entries."""
     columns = {}
     for name, cells in batch.columns.items():
         codes = cells.codes[kept]

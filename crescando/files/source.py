@@ -257,7 +257,7 @@ class Source:
         names = [name for name in archive.namelist() if not re.search(r"/$|^__MACOSX/|(^|/)\.\w", name)]
         if "[Content_Types].xml" in names or "content.xml" in names:
             raise FileError("this is an office document, but not an .xlsx workbook; save it as .xlsx or CSV")
-        # Beside a table, a JSON file or a workbook usually describes it.
+        # JSON files and workbooks that accompany another data file are usually its documentation.
         known = [name for name in names if format_of(name)[0]]
         names = [name for name in known if format_of(name)[0] not in ("json", "xlsx")] or known or names
         if len(names) != 1:

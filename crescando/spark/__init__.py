@@ -1,7 +1,6 @@
-"""Loading, extracting and looking up rows with PySpark.
+"""PySpark functions that load, extract and look up rows.
 
-Entry point: `load`, `extract` and `lookup`.
-Reading order: options, types, writing, reading, frames.
+`pyspark_crescando` builds the ``format("crescando")`` data source on the same modules.
 """
 
 from __future__ import annotations

@@ -19,7 +19,7 @@ if TYPE_CHECKING:
 CHANGE, POSITION = "_change", "_position"
 
 CHUNK_BYTES = 4 << 20
-"""The rows of one task. They travel in its description, which Spark limits to 128 MiB by default."""
+"""Target size of one task's rows. They are sent with the task, which Spark limits to 128 MiB by default."""
 
 
 def change_schema(table: TableSchema, columns: Sequence[str] | None) -> StructType:

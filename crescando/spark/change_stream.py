@@ -81,7 +81,7 @@ class ChangeStream:
         self._live: tuple[Table, Feed] | None = None
         self._key: tuple[str, ...] | None = None
         self._end = Offset()
-        """Where the open feed stands."""
+        """The offset of the open feed."""
         self._invalid: Offset | None = None
         """An offset that a replay found invalid. Another replica might still accept its token."""
         self._refresh_at_s = 0.0

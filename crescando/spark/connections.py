@@ -1,9 +1,10 @@
-"""Connections of drivers and Python workers: one per place and process, closed when it rests.
+"""A per-process pool of cluster connections for Spark drivers and Python workers.
 
-Rules of the file: what travels between Spark's processes is a `Place`, words
-only; the certificate is read from its path by each process. Spark ends idle
-workers without letting them clean up, so a connection that rests is closed
-before that; and a forked child never uses its parent's.
+Invariants:
+
+- Only a `ConnectionInfo` is sent between Spark's processes. Each process reads the certificate from its path.
+- An idle connection is closed before Spark kills its idle worker, which gets no chance to clean up.
+- A forked child never uses its parent's connections.
 """
 
 from __future__ import annotations
@@ -24,27 +25,27 @@ if TYPE_CHECKING:
     from crescando.cluster.remote import RemoteCluster
 
 IDLE_S = 20.0
-"""Spark's workers are ended after a minute of rest; a client that is gone without a word is a burden."""
+"""Idle time before a connection is closed. Spark kills idle workers after a minute."""
 
 TRUSTED_S, TRIED_S = 2.0, 2.0
-"""After so long a rest a connection is tried before it is lent, and how long it is waited for."""
+"""The idle time after which a connection is probed before reuse, and the probe's timeout."""
 
 CONNECT_S = 30.0
-"""How long a cluster is looked for: it may just be electing."""
+"""Connection timeout; long enough to outlast a leader election."""
 
 
 @dataclass(frozen=True, slots=True)
 class Place:
-    """A cluster, and as whom it is asked.
+    """The address of a cluster and the credentials for it; also the key of the pool.
 
     Attributes
     ----------
     url : str
-        As `crescando.connect` takes it.
+        As for `crescando.connect`.
     tls : str
-        The path of the client's certificate, or of the folder that has it: the same on every host.
+        The path of the client's certificate or its directory, identical on every host.
     client : str
-        The client's name, if `tls` is a folder. Any number of workers may share it.
+        The client name, if `tls` is a directory. Any number of workers may share it.
     shipped : str or None
         The name under which Spark may have shipped `tls`; such a copy takes precedence.
     """
@@ -64,14 +65,14 @@ class _Kept:
     store: Store[RemoteCluster]
     n_users: int = 0
     n_uses: int = 0
-    """Tells a timer whether the connection has rested since it was set."""
+    """Total acquisitions, from which the idle timer detects use since it started."""
     is_timed: bool = False
-    """Whether a timer is set: there is one at most, however often the connection is used."""
+    """Whether an idle timer is running; there is at most one."""
     used_s: float = field(default_factory=time.monotonic)
-    """When it was known to be alive."""
+    """When the connection was last released or probed."""
 
     def is_alive(self) -> bool:
-        """Say whether it may be lent; one that has rested is tried: the cluster may have given it up."""
+        """Return whether the connection is reusable. Probe it if idle: the cluster may have dropped it."""
         if self.store.is_closed or self.store.cluster.default.is_over:
             return False
         if time.monotonic() - self.used_s > TRUSTED_S:
@@ -80,7 +81,7 @@ class _Kept:
             except ClosedError:
                 return False
             except CrescandoError:
-                # Another connection would fare no better, and what it is lent for says more.
+                # A new connection would fail too, and the caller's own error is more informative.
                 return True
             self.used_s = time.monotonic()
         return True
@@ -88,15 +89,15 @@ class _Kept:
 
 @dataclass(slots=True)
 class _Connections:
-    """What this process has open."""
+    """The reusable connections of this process, one per `ConnectionInfo`."""
 
     kept: dict[Place, _Kept] = field(default_factory=dict)
     lock: threading.Lock = field(default_factory=threading.Lock)
     doors: dict[Place, threading.Lock] = field(default_factory=dict)
-    """Held by who connects: a cluster that does not answer holds up nobody who wants another one."""
+    """Held while connecting. One per cluster, so that an unresponsive cluster does not block the others."""
 
     def forget(self) -> None:
-        """Begin anew in a forked child; its parent's connections are no concern of it."""
+        """Discard the parent's connections and locks in a forked child, without closing them."""
         self.kept, self.lock, self.doors = {}, threading.Lock(), {}
 
     def take(self, place: Place, connect_s: float) -> _Kept:
@@ -117,7 +118,7 @@ class _Connections:
             return found
 
     def _lend(self, place: Place, made: _Kept | None) -> _Kept | None:
-        """Count one user more of what is kept, be it just made; None if there is nothing."""
+        """Store `new`, if given, then add a user to the pooled connection and return it, if there is one."""
         with self.lock:
             if made is not None:
                 self.kept[place] = made
@@ -144,7 +145,7 @@ class _Connections:
         with self.lock:
             kept.is_timed = False
             if kept.n_users:
-                return  # Who gives it back sets another one.
+                return  # The last release starts a new timer.
             if kept.n_uses != n_uses:
                 self._set_timer(place, kept)
                 return
@@ -165,18 +166,9 @@ if hasattr(os, "register_at_fork"):
 
 @contextmanager
 def connected(place: Place, timeout_s: float | None = None) -> Iterator[Store[RemoteCluster]]:
-    """Lend this process's connection to a place; made if there is none.
+    """Yield this process's pooled connection to a cluster, connecting if necessary.
 
-    Parameters
-    ----------
-    place : Place
-    timeout_s : float, optional
-        How long the cluster is looked for, if that is less than usual.
-
-    Raises
-    ------
-    CrescandoError
-        As `crescando.connect` says it.
+    `timeout_s` can only shorten `CONNECT_S`.
     """
     lent = _connections.take(place, CONNECT_S if timeout_s is None else min(timeout_s, CONNECT_S))
     try:
@@ -184,7 +176,7 @@ def connected(place: Place, timeout_s: float | None = None) -> Iterator[Store[Re
     except StatementError:
         raise
     except CrescandoError:
-        # It may be the connection's own fault: the next one who asks gets another.
+        # The connection may be broken, so the next caller gets a new one.
         _connections.drop(place, lent)
         raise
     finally:

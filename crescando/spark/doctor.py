@@ -1,7 +1,7 @@
-"""What of Spark is missing, too old or set badly on this host: `crescando doctor spark`.
+"""``crescando doctor spark``: check this host's Java, packages, interpreters and Spark settings.
 
-Rules of the file: no JVM and no session is started, and nothing is changed;
-packages are looked at by their metadata, and the Python of workers by asking it.
+The checks change nothing and start no Spark session. They read package metadata and run the workers'
+interpreter.
 """
 
 from __future__ import annotations
@@ -21,23 +21,24 @@ from crescando.nodes.inspection import VERSION
 from crescando.spark.session import SETTINGS
 
 SOURCE_SINCE = (4, 1)
-"""Older versions have no Python data source that takes Arrow; `load`, `extract` and the
-other functions work there."""
+"""The first pyspark with Arrow-based Python data sources. `load`, `extract` and the other functions need only
+`FUNCTIONS_SINCE`.
+"""
 
 FUNCTIONS_SINCE = (3, 5)
 UNKNOWN_FROM = (5, 0)
 
 NEEDED = {"pyarrow": ((18,), None), "pandas": ((2, 2), (3,))}
-"""From which version, and below which."""
+"""Each package's minimum version and exclusive upper bound."""
 
 PYTHON_S = 30.0
-"""How long the Python of workers may take to import what it needs."""
+"""Timeout for the workers' interpreter to import crescando and pyarrow."""
 
 _MEND = "install the spark extra: pip install '.[spark]' in a checkout"
 
 
 def examine_spark() -> tuple[Finding, ...]:
-    """Look at everything."""
+    """Run all checks and return their findings."""
     python = ".".join(map(str, sys.version_info[:3]))
     return (
         Finding("versions", "good", f"crescando {VERSION}, Python {python}"),
@@ -52,7 +53,7 @@ def examine_spark() -> tuple[Finding, ...]:
 
 def _java() -> Iterator[Finding]:
     found = java()
-    # Elsewhere it is nothing but a warning: only Spark needs it.
+    # The cluster doctor only warns about Java, but Spark cannot run without it.
     yield found if found.grade == "good" else Finding("Java", "fault", found.text, found.mend)
 
 
@@ -123,7 +124,7 @@ def _packages() -> Iterator[Finding]:
 
 
 def _source() -> Iterator[Finding]:
-    # Spark lists the modules on the path; one that only an import hook can find is not among them.
+    # Spark discovers data sources by listing modules on the path, which misses those behind an import hook.
     if not any(module.name == "pyspark_crescando" for module in pkgutil.iter_modules()):
         yield Finding(
             "format",
@@ -147,7 +148,7 @@ def _interpreters() -> Iterator[Finding]:
 
 
 def _workers_python() -> Finding:
-    """See that the Python which Spark starts for its workers here is one that knows us."""
+    """Check that the workers' interpreter can import crescando and has the driver's Python version."""
     named = os.environ.get("PYSPARK_PYTHON") or "python3"
     mend = f"export PYSPARK_PYTHON={sys.executable}, or activate that virtual environment"
     path = shutil.which(named)

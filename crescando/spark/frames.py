@@ -274,7 +274,7 @@ _TOLD = re.compile(r"crescando\.errors\.(?P<kind>\w+): (?P<text>.*)")
 
 @contextmanager
 def _told_by_spark() -> Iterator[None]:
-    """Say in one line what made a job fail, if it was something of crescando's."""
+    """Replace Spark's exception with a one-line error if a task failed with a crescando error."""
     try:
         yield
     except CrescandoError:

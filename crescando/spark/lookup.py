@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 Key = tuple[Any, ...]
 
 WINDOW = 8192
-"""So many queries of a task are on their way at once; scans are shared by far fewer already."""
+"""Maximum queries in flight per task; far more than are needed to fill a shared scan."""
 
 
 def lookup(
@@ -110,7 +110,7 @@ def lookup(
 def _keys(
     frame: StructType, table: TableSchema, on: str | Iterable[str] | Mapping[str, str]
 ) -> tuple[tuple[str, str], ...]:
-    """Give (column of the frame, key column), in the order of the key."""
+    """Validate `on` and return ``(DataFrame column, key column)`` pairs in primary key order."""
     if isinstance(on, str):
         pairs = {on: on}
     elif isinstance(on, Mapping):
@@ -140,7 +140,7 @@ def _keys(
 
 
 def _family(kind: DataType) -> str:
-    """Name types whose values may be compared whatever their widths."""
+    """Return the name of the group of mutually comparable numeric types, or an empty string."""
     return (
         "integer" if kind.is_integer else "decimal" if kind.is_decimal else "float" if kind.is_float else ""
     )
@@ -149,7 +149,7 @@ def _family(kind: DataType) -> str:
 def _names(
     frame: StructType, table: TableSchema, columns: Iterable[str] | Mapping[str, str] | None
 ) -> dict[str, str]:
-    """Give the new name of each column that is looked up."""
+    """Map each table column to look up to its name in the result."""
     if columns is None:
         names = {name: name for name in table.column_names if name not in table.primary_key}
     elif isinstance(columns, Mapping):
@@ -183,7 +183,7 @@ def _looked_up(
     timeout_s: float | None,
     batches: Iterable[Any],
 ) -> Iterator[Any]:
-    """Do a task's part."""
+    """The ``mapInArrow`` task: append the looked-up columns to each record batch."""
     import pyarrow as pa
 
     types = arrow_schema(added)
@@ -209,7 +209,7 @@ def _looked_up(
 
 
 def _values(pa: Any, column: Any) -> list[Any]:
-    """Give a key column's values; instants in UTC, whatever zone the session calls them by."""
+    """Return a key column as Python values, with timestamps in UTC regardless of the session's time zone."""
     if pa.types.is_timestamp(column.type) and column.type.tz is not None:
         column = column.cast(pa.timestamp("us", "UTC"))
     values: list[Any] = column.to_pylist()
@@ -217,7 +217,7 @@ def _values(pa: Any, column: Any) -> list[Any]:
 
 
 def _rows(statement: Any, wanted: list[Key], timeout_s: float | None) -> dict[Key, tuple[Any, ...]]:
-    """Look distinct keys up; those that are found, with their rows."""
+    """Query each distinct non-NULL key, and return the rows found by key."""
     distinct = [key for key in dict.fromkeys(wanted) if None not in key]
     found: dict[Key, tuple[Any, ...]] = {}
     for start in range(0, len(distinct), WINDOW):

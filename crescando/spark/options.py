@@ -1,8 +1,6 @@
-"""What a read or a write is told: options of Spark as one checked value.
+"""Parse and validate the options of Spark reads, writes and change streams, without contacting a cluster.
 
-Rules of the file: text in, values out, and nothing is asked of a cluster. An
-option that nobody knows is an error with the nearest name, since a misspelt one
-would be ignored in silence; an option of the other direction is one too.
+Unknown and inapplicable options are errors, because a misspelt one would otherwise be silently ignored.
 """
 
 from __future__ import annotations
@@ -37,26 +35,23 @@ _NAME = re.compile(r"\s*`((?:[^`]|``)+)`\s*,|([^,]*),")
 
 _CHECKPOINT = "checkpointlocation"
 _SPARKS_OWN = frozenset({_CHECKPOINT, "queryname", "outputmode"})
-"""Of a stream; Spark hands them to every sink."""
+"""Streaming options that Spark passes to every sink."""
 
 
 @dataclass(frozen=True, slots=True)
 class ReadOptions:
-    """What a read is told.
+    """The validated options of a batch read.
 
     Attributes
     ----------
-    place : Place
-        The cluster, and as whom it is asked.
-    table : str
     where : str or None
         A predicate that the store evaluates.
     columns : tuple of str or None
-        None for all, or those of the schema that the read is given.
+        None selects all columns, or those of a user-specified schema.
     lease_s : float
-        How long the rows are kept as of the read's position, from when any task has read them last.
+        How long the snapshot is retained after a task last read from it.
     timeout_s : float or None
-        How long each step may take.
+        The timeout for each step.
     """
 
     place: Place
@@ -82,31 +77,14 @@ class StreamOptions:
 
 @dataclass(frozen=True, slots=True)
 class WriteOptions:
-    """What a write is told.
+    """The validated options of a batch or streaming write. Most are documented under `crescando.spark.load`.
 
     Attributes
     ----------
-    place : Place
-    table : str
-    write : str
-        What becomes of each row: ``insert``, ``upsert``, ``update``, ``delete``; ``overwrite`` puts the rows
-        in the place of all that the table has.
-    rule : str
-        Of ``insert``: what becomes of a row whose key the table has already.
     columns : tuple of str or None
-        None for all that the kind of write needs.
-    job : str or None
-        The name under which a write takes effect once, however often it is tried.
-    lease_s : float
-        After how long without progress of any task the rows are dropped.
-    timeout_s : float or None
-        How long each step may take.
+        None selects the default columns for `write`; see `check_write`.
     checkpoint : str or None
-        Of a stream: where Spark keeps how far it is, which is the same at every start.
-    create_table : bool
-        Whether a missing table is created from the frame's schema.
-    primary_key, partition_key, partition
-        The keys and the partitioner of that table.
+        A stream's checkpoint location, which identifies it across restarts.
     """
 
     place: Place
@@ -208,13 +186,7 @@ _WRITE = {
 
 
 def read_options(given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None) -> ReadOptions:
-    """Check the options of a read; `defaults` is as for `write_options`.
-
-    Raises
-    ------
-    SpecError
-        Naming the first that is wrong, unknown or missing.
-    """
+    """Validate the options of a batch read; `defaults` and errors are as for `write_options`."""
     parsed = _parsed(given, _READ, "a read", _WRITE | _STREAM, defaults)
     return ReadOptions(_place(parsed), **parsed)
 
@@ -227,13 +199,7 @@ def is_stream(given: Mapping[str, object]) -> bool:
 def stream_options(
     given: Mapping[str, object], *, defaults: Mapping[str, str] | None = None
 ) -> StreamOptions:
-    """Check the options of a change stream; `defaults` is as for `write_options`.
-
-    Raises
-    ------
-    SpecError
-        Naming the first option that is invalid, unknown or missing.
-    """
+    """Validate the options of a change stream; `defaults` and errors are as for `write_options`."""
     parsed = _parsed(given, _STREAM, "a streaming read", _READ | _WRITE, defaults)
     # Spark asks for the schema without reporting whether the read is a stream.
     if not parsed.pop("changes", False):
@@ -252,20 +218,10 @@ def stream_options(
 def write_options(
     given: Mapping[str, object], *, overwrites: bool = False, defaults: Mapping[str, str] | None = None
 ) -> WriteOptions:
-    """Check the options of a write.
+    """Validate the options of a write. Raise `SpecError` for the first invalid, unknown or missing one.
 
-    Parameters
-    ----------
-    given : mapping
-    overwrites : bool
-        Whether Spark's mode is ``overwrite``.
-    defaults : mapping, optional
-        Values for ``url`` and ``tls``; by default from this process's environment.
-
-    Raises
-    ------
-    SpecError
-        Naming the first that is wrong, unknown or missing.
+    `overwrites` is true if Spark's save mode is ``overwrite``. `defaults` supplies ``url`` and ``tls``; if it
+    is None, they come from this process's environment.
     """
     parsed = _parsed(given, _WRITE, "a write", _READ | _STREAM, defaults)
     confirmed = parsed.pop("confirm_overwrite", None)
@@ -336,5 +292,5 @@ def _parsed(
 
 def _place(parsed: dict[str, Any]) -> Place:
     tls = parsed.pop("tls")
-    # Workers have folders of their own.
+    # Make the path absolute, since workers have their own working directories.
     return Place(parsed.pop("url"), os.path.abspath(tls), parsed.pop("client", CLIENT), shipped_name(tls))

@@ -1,9 +1,7 @@
-"""Reads at one position: pinned by the driver, read part by part by tasks.
+"""Snapshot reads for Spark: the driver pins a table, and each task reads one part of the pin.
 
-A read pins its table, which is one ordered message with a position like any other
-(RB13 §5.4): all of its tasks see the rows of that position, however long they take
-and whatever is written meanwhile. What travels to tasks is words: the place, the
-ticket, the predicate. Batches go to Spark as Arrow, in exactly the types it expects.
+A pin is a log entry (RB13 §5.4), so all tasks see the rows at its log position regardless of later writes.
+Tasks return Arrow record batches in exactly the types that Spark expects.
 """
 
 from __future__ import annotations
@@ -29,16 +27,8 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Piece:
-    """What one task reads.
-
-    Attributes
-    ----------
-    place : Place
-    ticket, part : bytes
-        Of the pinned snapshot.
-    columns : tuple of str
-    where : Expr or None
-    timeout_s : float or None
+    """A picklable description of one task's read. `ticket` and `part` are an encoded `PinTicket` and
+    `PinnedPart`.
     """
 
     place: Place
@@ -49,7 +39,7 @@ class Piece:
     timeout_s: float | None
 
     def batches(self, schema: Any) -> Iterator[Any]:
-        """Read, and give record batches of a pyarrow schema."""
+        """Read the part and yield record batches cast to the pyarrow `schema`."""
         try:
             with connected(self.place, self.timeout_s) as store:
                 for answer in store.read_pinned(
@@ -69,47 +59,26 @@ class Piece:
 
 
 def look_up(options: ReadOptions) -> TableSchema:
-    """Ask the cluster for the table of a read.
-
-    Raises
-    ------
-    UnknownTableError
-        With the nearest name.
-    """
+    """Fetch the schema of the table to read. Raise `UnknownTableError` if it does not exist."""
     with connected(options.place, options.timeout_s) as store:
         return store.table_nowait(options.table).result(options.timeout_s).schema
 
 
 def condition(where: str | Expr | None) -> Expr | None:
-    """Give a predicate that may be text as an expression, so that its faults show on the driver."""
+    """Parse a predicate string on the driver, so that syntax errors are reported before any task starts."""
     return expr(where) if isinstance(where, str) else where
 
 
 def pin(
     options: ReadOptions, columns: Iterable[str], where: Expr | None, n_parts: int | None = None
 ) -> tuple[Piece, ...]:
-    """Pin the table of a read, and give what its tasks are to read.
-
-    Parameters
-    ----------
-    options : ReadOptions
-    columns : iterable of str
-    where : Expr or None
-        The whole condition.
-    n_parts : int, optional
-        By default as many as the table's size demands.
-
-    Raises
-    ------
-    CrescandoError
-        If the condition does not fit the table, or the table cannot be pinned; nothing is read then.
-    """
+    """Pin the table and return one `ReadPartition` per task. By default, their number depends on its size."""
     names = tuple(columns)
     with connected(options.place, options.timeout_s) as store:
-        # What is wrong with the statement is told here, not by every task.
+        # Validate the query once here, rather than in every task.
         table = store.table_nowait(options.table).result(options.timeout_s)
         table.prepare_select([col(name) for name in names], where)
-        # Nobody tells when Spark is done with a read; the lease, which tasks renew, ends what it holds.
+        # Spark does not report the end of a read, so the pin expires with its lease, which tasks renew.
         pinned = store.pin(options.table, lease_s=options.lease_s, timeout_s=options.timeout_s)
         ticket = pinned.ticket.encode()
         return tuple(
@@ -119,7 +88,7 @@ def pin(
 
 
 def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[Piece, ...]:
-    """Pin the table when a frame is first planned, and return the same pieces for every later plan."""
+    """Pin the table when a frame is first planned, and return the same partitions for every later plan."""
     where = condition(options.where)
 
     def first_plan() -> list[list[Any]]:
@@ -133,9 +102,9 @@ def pin_frame(options: ReadOptions, schema: StructType, frame_id: str) -> tuple[
 
 
 def arrow_schema(schema: StructType) -> Any:
-    """Give the Arrow types in which Spark expects the columns of a frame."""
+    """Return the Arrow schema that Spark expects for a Spark schema."""
     from pyspark.sql.pandas.types import to_arrow_schema
 
-    # Before Spark 4 instants are in UTC, and nothing else can be said.
+    # Older Spark versions have no such parameter and always use UTC.
     zone: dict[str, Any] = {"timezone": "UTC"} if "timezone" in signature(to_arrow_schema).parameters else {}
     return to_arrow_schema(schema, **zone)

@@ -81,7 +81,7 @@ public class $NAME extends Rule {
 
 
 def is_spark_4_3() -> bool:
-    """Return whether Spark is 4.3 or newer, which keeps scans and their table apart in two ways.
+    """Return whether Spark is 4.3 or newer, which per-scan options require.
 
     Older versions resolve all of a statement's scans of a table with the first one's options, which no
     optimizer rule can undo. They also leave internal column metadata in a frame's schema.

@@ -18,8 +18,9 @@ SETTINGS = {
     "spark.ui.showConsoleProgress": "false",
     "spark.log.level": "ERROR",
 }
-"""Errors say in their first line what is wrong; workers keep their
-connections; nothing is printed but what a program prints itself."""
+"""Put the cause on an error's first line, let workers keep their connections, and silence Spark's console
+output.
+"""
 
 
 def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
@@ -48,7 +49,7 @@ def configure(builder: SparkSession.Builder) -> SparkSession.Builder:
     >>> from pyspark.sql import SparkSession  # doctest: +SKIP
     >>> spark = crescando.spark.configure(SparkSession.builder).getOrCreate()  # doctest: +SKIP
     """
-    # Whole clusters come with it, and workers, who import this package, need none of them.
+    # Imported here because it loads the server modules, which workers do not need.
     from crescando.nodes.doctor import java
 
     remote = builder._options.get("spark.remote", os.environ.get("SPARK_REMOTE", ""))

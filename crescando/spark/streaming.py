@@ -1,8 +1,8 @@
-"""Streams: each epoch is a load, shown once however often Spark tries it.
+"""The streaming sink: each epoch (micro-batch) is one bulk load, committed exactly once despite retries.
 
-An epoch is one of a *query*, which Spark names in its checkpoint, and counts its epochs
-there. Only tasks are told which query they work for, and only who commits is told the
-epoch; so the load of an epoch begins without either, and its commit says whose it is.
+A commit is identified by the query ID and the epoch number, which Spark keeps in its checkpoint. Spark passes
+the query ID only to tasks and the epoch number only to the commit call, so the load begins without either and
+receives both when it commits.
 """
 
 from __future__ import annotations
@@ -23,19 +23,12 @@ if TYPE_CHECKING:
     from pyspark.sql.types import StructType
 
 QUERY = "sql.streaming.queryId"
-"""The property by which Spark tells tasks of their query: the same at every start on one checkpoint."""
+"""The task property that holds the query ID, which is stable across restarts from one checkpoint."""
 
 
 @dataclass(frozen=True, slots=True)
 class Epoch:
-    """What a task of an epoch ends with.
-
-    Attributes
-    ----------
-    ticket : bytes
-    query : str
-    staged : Staged
-    """
+    """The result of one task of an epoch, with the encoded load ticket and the query ID."""
 
     ticket: bytes
     query: str
@@ -60,7 +53,7 @@ def check_same_cluster(options: WriteOptions) -> None:
 
 
 def begin_stream(options: WriteOptions, frame: StructType) -> LoadTicket:
-    """Begin the load of whatever epoch comes next; ends what a try before it, on one checkpoint, has left."""
+    """Begin the load for the next epoch, superseding any unfinished load from the same checkpoint."""
     job = None
     if options.checkpoint is not None:
         digest = hashlib.blake2b(options.checkpoint.encode(), digest_size=16)
@@ -69,7 +62,7 @@ def begin_stream(options: WriteOptions, frame: StructType) -> LoadTicket:
 
 
 def stage_epoch(options: WriteOptions, ticket: LoadTicket, batches: Iterable[Any]) -> Epoch:
-    """Stage the rows of the task that runs in this process."""
+    """Stage the current task's rows."""
     from pyspark import TaskContext
 
     staged = stage(options.place, ticket, batches, options.timeout_s)
@@ -79,12 +72,9 @@ def stage_epoch(options: WriteOptions, ticket: LoadTicket, batches: Iterable[Any
 
 
 def commit_epoch(options: WriteOptions, epochs: Sequence[Epoch], epoch: int) -> None:
-    """Show the rows of an epoch, unless that was done before.
+    """Commit an epoch's rows, unless the epoch was already committed.
 
-    Raises
-    ------
-    CrescandoError
-        If it cannot be done; Spark tries the epoch again when the query is started again.
+    If this fails, Spark retries the epoch when the query restarts.
     """
     if not epochs:
         return
@@ -96,6 +86,6 @@ def commit_epoch(options: WriteOptions, epochs: Sequence[Epoch], epoch: int) -> 
 
 
 def abort_epoch(options: WriteOptions, epochs: Sequence[Epoch]) -> None:
-    """End the load of an epoch that failed; one of which nothing is known ends with its lease."""
+    """Abort a failed epoch's load. If no task returned its ticket, the load expires with its lease."""
     if epochs:
         abort(options, LoadTicket.decode(epochs[0].ticket))

@@ -33,7 +33,7 @@ _NAMES = {
     DataType.TIMESTAMP: "TimestampType",
     DataType.TIMESTAMP_NTZ: "TimestampNTZType",
 }
-"""Classes of `pyspark.sql.types`; by name, since old versions lack some of those that are refused."""
+"""Class names in `pyspark.sql.types`. Types are matched by name because older versions lack some classes."""
 
 _TYPES = {name: kind for kind, name in _NAMES.items()}
 
@@ -98,7 +98,7 @@ def numbered(df: DataFrame) -> DataFrame:
 
 
 def spark_type(kind: DataType) -> spark.DataType:
-    """Give the type of a column as Spark has it."""
+    """Return the Spark type for a column type."""
     from pyspark.sql import types as spark
 
     if kind.is_decimal:
@@ -132,12 +132,9 @@ def spark_schema(table: TableSchema, columns: Iterable[str] | None = None) -> sp
 
 
 def data_type(kind: spark.DataType, column: str) -> DataType:
-    """Give the type here of a Spark type; a wide decimal is narrowed to the widest one here.
+    """Return the column type for a Spark type, reducing a decimal's precision to at most `DIGITS_MAX`.
 
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column and the substitute, if there is none.
+    Raises `TypeMismatchError`, suggesting an alternative, if the type is not supported.
     """
     name = type(kind).__name__
     if name == "DecimalType":
@@ -149,7 +146,7 @@ def data_type(kind: spark.DataType, column: str) -> DataType:
         return DataType.decimal(precision, scale)
     if name in ("CharType", "VarcharType"):
         return DataType.STRING
-    # Written without a collation in old versions, and as its name in new ones.
+    # Only a string with a non-default collation has another `simpleString`.
     if name == "StringType" and kind.simpleString() != "string":
         raise TypeMismatchError(
             f"column {column!r} is {kind.simpleString()}, but only the UTF8_BINARY collation is "
@@ -221,7 +218,7 @@ def table_schema(
 
 
 def fits(source: DataType, target: DataType) -> bool:
-    """Say whether every value of one type is a value of the other."""
+    """Return whether `target` can represent every value of `source` exactly."""
     if source is target:
         return True
     if target.is_decimal:
@@ -254,13 +251,7 @@ def _is_readable_as(source: DataType, asked: spark.DataType) -> bool:
 
 
 def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
-    """Check the schema that a user gives to a read, and give its columns.
-
-    Raises
-    ------
-    UnknownColumnError, TypeMismatchError
-        Naming the first column that is not as in the table.
-    """
+    """Check a read schema against the table, and return the table's names for its columns."""
     for field in asked.fields:
         definition = column_of(table, field.name)
         kind = spark_type(definition.type)
@@ -271,7 +262,7 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
                 "cast it in Spark"
             )
         if definition.nullable and not field.nullable:
-            # Spark would leave out what looks for NULL, and give other rows.
+            # Spark would optimize NULL tests away and return wrong rows.
             raise TypeMismatchError(
                 f"column {field.name!r} of table {table.name!r} is nullable: remove NOT NULL from the "
                 "read schema"
@@ -282,26 +273,18 @@ def check_read(asked: spark.StructType, table: TableSchema) -> tuple[str, ...]:
 def check_write(
     frame: spark.StructType, table: TableSchema, write: str, columns: tuple[str, ...] | None
 ) -> tuple[str, ...]:
-    """Check a frame against the table it is to be written to, and give the columns to write.
+    """Check a DataFrame's schema against the target table, which Spark does not do, and return the columns to
+    write.
 
-    Spark itself does not compare a frame with what a source says of itself.
-
-    Parameters
-    ----------
-    frame : StructType
-    table : TableSchema
-    write : str
-        ``insert``, ``upsert``, ``update``, ``delete`` or ``overwrite``.
-    columns : tuple of str or None
-        Those that the frame is meant to have; None for what `write` needs: all of them, the keys
-        alone for ``delete``, and for ``update`` whatever the frame has beside the keys.
+    The DataFrame must have exactly `columns`. If that is None, ``delete`` expects the primary key, ``update``
+    the key and at least one other column, and the other kinds of `write` all columns.
 
     Raises
     ------
     UnknownColumnError
-        For a column that the table does not have.
+        If the table lacks a column.
     TypeMismatchError
-        For one that is missing, too many, twice or of another type.
+        If a column is missing, unused, duplicated or of an incompatible type.
     """
     names = columns_of(table, frame.fieldNames(), "the DataFrame")
     keys = table.primary_key

@@ -1,9 +1,8 @@
-"""Writes that take effect once, as one: begun by the driver, staged by tasks, committed by the driver.
+"""Atomic Spark writes: the driver begins a bulk load, tasks stage their rows, and the driver commits.
 
-Tasks are repeated and run twice as Spark likes; each attempt stages its own rows out
-of sight, and the commit names the attempts whose results Spark has kept. What is
-wrong with rows is a *result* of a task and not its failure, since trying again is of
-no use, and the driver is the one who should tell.
+Spark may retry a task or run it speculatively. Each attempt stages its own rows, and the commit names the
+attempts whose results Spark kept. A task returns invalid data as a result instead of failing: a retry would
+not help, and the driver should report the error.
 """
 
 from __future__ import annotations
@@ -40,15 +39,14 @@ _ATTEMPT_BITS = (1 << 31) - 1
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """What one attempt at a partition ends with.
+    """The result of one task attempt.
 
     Attributes
     ----------
-    partition : int
     receipt : bytes
-        Encoded; empty if there is none.
+        The encoded `PartReceipt`; empty if nothing was staged.
     fault : str
-        What is wrong with its rows; empty if nothing is.
+        The error message if the rows are invalid; otherwise empty.
     """
 
     partition: int
@@ -59,21 +57,9 @@ class Staged:
 def begin(
     options: WriteOptions, frame: StructType, epoch: int | None = None, *, job: str | None = None
 ) -> LoadTicket:
-    """Check a frame against its table, and begin a load for it.
+    """Check a DataFrame's schema against the table, and begin a load.
 
-    Parameters
-    ----------
-    options : WriteOptions
-    frame : StructType
-    epoch : int, optional
-        Which of the job's loads it is.
-    job : str, optional
-        Whose it is, if the options do not say.
-
-    Raises
-    ------
-    CrescandoError
-        Before anything is sent, if the frame does not fit.
+    `job` applies only if the options name none. `epoch` numbers the load within its job.
     """
     with connected(options.place, options.timeout_s) as store:
         columns = check_write(frame, _target(store, options, frame), options.write, options.columns)
@@ -115,15 +101,7 @@ def _target(store: Store[Any], options: WriteOptions, frame: StructType) -> Tabl
 
 
 def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: float | None) -> Staged:
-    """Stage the rows of the task that runs in this process.
-
-    Parameters
-    ----------
-    place : Place
-    ticket : LoadTicket
-    batches : iterable of pyarrow.RecordBatch
-    timeout_s : float or None
-    """
+    """Stage the current task's pyarrow record batches."""
     from pyspark import TaskContext
 
     context = TaskContext.get()
@@ -143,19 +121,19 @@ def stage(place: Place, ticket: LoadTicket, batches: Iterable[Any], timeout_s: f
                 return Staged(partition, part.finish(timeout_s).encode())
         except StatementError as error:
             fault = str(error)
-    # Spark keeps a worker only if it has read all that it was sent.
+    # Spark reuses a worker only if it has consumed all of its input.
     _drain(remaining)
     return Staged(partition, fault=fault)
 
 
 @contextmanager
 def kept_alive(options: WriteOptions, ticket: LoadTicket) -> Iterator[None]:
-    """Renew a load's lease while its driver is inside: Spark may compute for long before the first row."""
+    """Renew a load's lease in the background, since Spark may take long to produce the first row."""
     is_over = threading.Event()
 
     def renew() -> None:
         while not is_over.wait(ticket.lease_s / PER_LEASE):
-            # If the load has ended, its tasks and its commit say so.
+            # If the load has ended, its tasks and its commit report that.
             with suppress(CrescandoError), connected(options.place, options.timeout_s) as store:
                 store.resume_load(ticket).renew(options.timeout_s)
 
@@ -179,29 +157,16 @@ def commit(
     job: str | None = None,
     epoch: int | None = None,
 ) -> LoadOutcome:
-    """Show the rows of the attempts that count, at one position; or nothing, and tell why.
+    """Commit the rows of the given attempts at one log position.
 
-    Parameters
-    ----------
-    options : WriteOptions
-    ticket : LoadTicket
-    staged : iterable of Staged or None
-        None of tasks that failed.
-    job, epoch
-        Whose the load is, if it was begun without.
-
-    Raises
-    ------
-    TypeMismatchError
-        If rows did not fit the table.
-    CrescandoError
-        If the load cannot be committed.
+    `staged` contains None for failed tasks. `job` and `epoch` identify a load that began without them. If any
+    attempt found invalid rows, abort the load and raise `TypeMismatchError`.
     """
     parts = [each for each in staged if each is not None]
     faults = sorted((each.partition, each.fault) for each in parts if each.fault)
     if faults:
         with suppress(CrescandoError):
-            # Its lease ends it, if this does not.
+            # If the abort fails, the lease expires instead.
             abort(options, ticket)
         more = f" ({len(faults)} partitions failed in total)" if len(faults) > 1 else ""
         partition, fault = faults[0]
@@ -212,13 +177,13 @@ def commit(
         load = store.resume_load(ticket, job=job, epoch=epoch)
         receipts = [PartReceipt.decode(each.receipt) for each in parts if each.receipt]
         if not receipts and not ticket.is_committed:
-            # A frame of no partitions is a load of no rows, and may overwrite.
+            # A DataFrame without partitions is an empty load, which may still overwrite the table.
             with store.stage(ticket, 0, 0) as part:
                 receipts.append(part.finish(options.timeout_s))
         return load.commit(receipts, options.timeout_s)
 
 
 def abort(options: WriteOptions, ticket: LoadTicket) -> None:
-    """End a load: nothing of it is ever shown."""
+    """Abort a load and discard its staged rows."""
     with connected(options.place, options.timeout_s) as store:
         store.resume_load(ticket).abort(options.timeout_s)
