@@ -1,3 +1,1 @@
-"""The ``crescando`` command. `main.main` is the entry point; each command module registers itself with
-``add_to``.
-"""
+"""The ``crescando`` command. The entry point is `main.main`."""

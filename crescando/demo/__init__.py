@@ -1,3 +1,1 @@
-"""The flights demo: a mixed workload with injected failures, checked against SQLite. `runner.run` is the
-entry point.
-"""
+"""The flights demo: a mixed workload with injected failures, checked against SQLite by `runner.run`."""
