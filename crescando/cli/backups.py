@@ -25,7 +25,7 @@ def add_to(commands: Any) -> None:
         command.add_argument("--db", help="the data directory of an embedded store, instead of a cluster")
         add_file(command)
         command.set_defaults(run=_run)
-    summary = "revive a cluster without data_dir that has lost a majority of its routers"
+    summary = "recover a cluster without data_dir that has lost a majority of its routers"
     command = commands.add_parser("recover", help=summary, description=f"{summary.capitalize()}.")
     command.add_argument(
         "--from-storages",

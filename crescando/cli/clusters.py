@@ -74,8 +74,8 @@ def add_to(commands: Any) -> None:
         type=lambda names: names.split(","),
         default=[],
         metavar="NAME[,NAME...]",
-        help="with data_dir: recover without these nodes, whose host is gone for good; refused unless the "
-        "other nodes cover every key range",
+        help="with data_dir: recover without these nodes, whose host is permanently lost; refused unless "
+        "the other nodes cover every key range",
     )
     up.set_defaults(run=_up)
 

@@ -47,7 +47,9 @@ def add_to(commands: Any) -> None:
         add("--ignore", **names, help="columns of the file to omit"),
         add("--sheet", metavar="NAME", help="the name or number of a workbook's sheet (default: the first)"),
         override("--records", metavar="PATH", help="where the rows of a JSON document are, as in data.items"),
-        override("--orient", choices=("rows", "columns", "single"), help="what a JSON object's members are"),
+        override(
+            "--orient", choices=("rows", "columns", "single"), help="how to read a JSON object's members"
+        ),
         override("--format", choices=_LOADED, help="the file format"),
         override("--encoding", metavar="NAME", help="the character encoding, such as cp1251"),
         override("--delimiter", metavar="CHAR", help="the field separator: one character, or 'tab'"),

@@ -25,7 +25,7 @@ def add_to(commands: Any) -> None:
     """Register the command."""
     restart = commands.add_parser(
         "restart",
-        help="restart nodes one at a time while the cluster serves",
+        help="restart nodes one at a time while the cluster stays available",
         description="Restart each node and wait until the cluster is ready again. Refuses if the cluster "
         "is unhealthy, or if stopping a node would lose rows or the router majority.",
     )

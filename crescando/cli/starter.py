@@ -11,7 +11,7 @@ from crescando.cli.clusters import FILE
 from crescando.errors import SpecError
 
 STARTER = """\
-# Nine nodes on this host; any one of them can fail or restart while the cluster serves.
+# Nine nodes on this host; any one of them can fail or restart while the cluster stays available.
 # Paths are relative to the working directory.
 
 [cluster]

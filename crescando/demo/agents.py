@@ -102,7 +102,7 @@ class Agent(threading.Thread):
                 # The read had no result, so resubmit it under a new sequence number.
                 self._submit(flying.operation, flying.submitted_s, flying.n_attempts + 1)
                 return
-            outcome = Unanswered(f"lost {flying.n_attempts} times")
+            outcome = Unanswered(f"the read was lost in all {flying.n_attempts} attempts")
         except OperationError as error:
             outcome = Unanswered(f"{type(error).__name__} (applied {error.applied}): {error}")
         latency_s = time.monotonic() - flying.submitted_s

@@ -220,14 +220,14 @@ def check_ring(owned: Sequence[tuple[ProcessId, KeyRange]], n_replicas_min: int,
     for key_range, n_owners in sorted(owners.items()):
         if key_range.low != following:
             verdict.ring_faults += 1
-            verdict.tell("ring", f"positions from {following} to {key_range.low} are in no range or in two")
+            verdict.tell("ring", f"gap or overlap between positions {following} and {key_range.low}")
         following = key_range.high + 1
         if n_owners < n_replicas_min:
             verdict.ring_faults += 1
             verdict.tell("ring", f"{key_range} has {n_owners} live replicas, not {n_replicas_min}")
     if following != RING_MAX + 1:
         verdict.ring_faults += 1
-        verdict.tell("ring", f"positions from {following} are in no range")
+        verdict.tell("ring", f"no range covers the positions from {following}")
 
 
 class ReplicaCheck:
@@ -272,7 +272,7 @@ class ReplicaCheck:
     def _blame(self, faults: set[Key], where: str) -> None:
         self._verdict.replicas_differ += 1
         examples = [(key, self._table.get(key)) for key in sorted(faults)[:2]]
-        self._verdict.tell("replica", f"{where}: {len(faults)} rows differ, the first should be {examples}")
+        self._verdict.tell("replica", f"{where}: {len(faults)} rows differ; expected {examples}")
         self._lost.update(map(self._replay.writer_of, faults))
 
 

@@ -81,14 +81,14 @@ class Report:
             (verdict.writes_lost == 0, f"{verdict.writes_lost} acknowledged writes lost"),
             (verdict.answers_differ == 0, f"{verdict.answers_differ} answers differ"),
             (verdict.unanswered == 0, f"{verdict.unanswered} operations have no known outcome"),
-            (verdict.order_faults == 0, f"{verdict.order_faults} positions are out of order"),
+            (verdict.order_faults == 0, f"{verdict.order_faults} log positions are out of order"),
             (
                 verdict.replicas_differ == 0,
                 f"{verdict.replicas_differ} of {verdict.n_replicas} replicas differ",
             ),
             (
                 verdict.ring_faults == 0,
-                f"{verdict.ring_faults} ranges lack replicas, or dead processes answer",
+                f"{verdict.ring_faults} ranges lack replicas, or killed processes still respond",
             ),
             (verdict.n_checked > 0 and verdict.n_replicas > 0, "nothing was compared"),
             (
@@ -160,7 +160,7 @@ class Report:
             *(
                 (
                     f"killed: {kill.what}",
-                    f"{kill.process}, after {kill.after_operations:,}, with {kill.in_flight:,} in flight",
+                    f"{kill.process}, with {kill.after_operations:,} done, {kill.in_flight:,} in flight",
                 )
                 for kill in self.kills
             ),

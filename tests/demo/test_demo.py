@@ -86,8 +86,8 @@ PLANTED = {
     "every replica lacks a row": (Faults(all_replicas_lack=1), "writes lost"),
     "a range has too few owners": (Faults(missing_owners=1), "lack replicas"),
     "a part of the ring has no owner": (Faults(hole_in_ring=True), "lack replicas"),
-    "a dead process is named as an owner": (Faults(dead_are_named=True), "dead processes answer"),
-    "a dead process answers": (Faults(dead_answer=True), "dead processes answer"),
+    "a dead process is named as an owner": (Faults(dead_are_named=True), "still respond"),
+    "a dead process answers": (Faults(dead_answer=True), "still respond"),
     "hardly anything shares a scan": (Faults(per_scan=49), "shared a scan"),
     "hardly anything is in flight": (Faults(in_flight=24), "processes were killed"),
 }
