@@ -1,0 +1,6 @@
+"""Start, stop, restart and check the nodes of a cluster from outside, on behalf of the CLI.
+
+Entry point: `launcher.Launcher`.
+
+Reading order: launcher, run_directory, logs, rolling, doctor.
+"""
