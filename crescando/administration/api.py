@@ -32,7 +32,7 @@ from crescando.routing.store import StoreConfig
 from crescando.types import NO_POSITION, ProcessId
 
 SESSION = "administration"
-"""The name of the client process that asks."""
+"""The name of the client process that sends administrative requests."""
 
 
 class Administration:
@@ -63,7 +63,7 @@ class Administration:
         self._worker = Worker(self._moves.look, self._moves.end)
         self._last: StoreConfig | None = None
 
-    # Changing who holds what.
+    # Ring changes.
 
     def expand(self, process: Name | None = None, *, at: int | None = None) -> Move:
         """Add a standby storage process to the ring.
@@ -126,7 +126,7 @@ class Administration:
 
     @property
     def _denial(self) -> str:
-        """Why nothing may be changed from here; empty if it may."""
+        """Why this client may not change the cluster; empty if it may."""
         return ""
 
     def _found(self, change: Change) -> Move:
@@ -137,7 +137,7 @@ class Administration:
             raise RefusedError(self._denial)
         self._worker.submit(partial(self._moves.cancel, move))
 
-    # Looking.
+    # Plans and plug-in commands.
 
     def plan(
         self,
@@ -209,15 +209,15 @@ class Administration:
         done = self._session().order(Command(str(name), tuple(map(str, arguments))), lambda _: None)
         return ControlHandle(self._checked_desk(), done, lambda _: None, f"the command {name!r}")
 
-    # Processes that go.
+    # Membership.
 
     def remove(self, process: Name, *, timeout_s: float | None = None) -> ProcessId:
-        """Remove a standby or a super from the cluster. Its process exits and is not restarted.
+        """Remove a standby or a supervisor from the cluster. Its process exits and is not restarted.
 
         Parameters
         ----------
         process : ProcessId or str
-            A super, or a storage process without a ring position. Use `contract` first to take a
+            A supervisor, or a storage process without a ring position. Use `contract` first to take a
             process off the ring.
 
         Raises
@@ -234,7 +234,7 @@ class Administration:
         ).result(limit_s)
         return found
 
-    # Looking.
+    # Status and events.
 
     def status(self, *, timeout_s: float | None = None) -> ClusterStatus:
         """Return the status of the cluster."""
@@ -268,7 +268,6 @@ class Administration:
         )
 
     def _progress(self, changes: Changes) -> dict[MessageId, Progress]:
-        """Give how far changes under way are."""
         told = self._questions.copies(changes)
         return {
             change.id: progress_of(change, place, told, self._moves.planned(change.id))
@@ -276,14 +275,14 @@ class Administration:
         }
 
     def _look_around(self) -> None:
-        """Get to know what `_known_routers` and `_known` give."""
+        """Hook for subclasses: collect what `_known_routers` and `_known_members` return."""
 
     def _known_routers(self) -> tuple[ProcessStatus, ...]:
-        """Give the routers, as this administrator's client hears of them."""
+        """Return the routers that the administration client knows."""
         return tuple(ProcessStatus(router, True) for router in sorted(self._session().core.multicast.routers))
 
     def _known(self) -> tuple[ProcessStatus, ...]:
-        """Give what is known of storage processes and supers beside the configuration."""
+        """Return the state of storage processes and supervisors, if known apart from the Config."""
         return ()
 
     def events(self, after: int = NO_POSITION, *, timeout_s: float | None = None) -> EventStream:
@@ -306,10 +305,10 @@ class Administration:
         self._chronicle.start()
         return EventStream(desk, self._chronicle, after, timeout_s)
 
-    # The session.
+    # The administration client.
 
     def _present(self) -> LoopBackend:
-        """Give the session that there is, as it is."""
+        """Return the existing client without connecting, which is safe in the event loop."""
         assert self._client is not None
         return self._client
 
@@ -323,7 +322,7 @@ class Administration:
             if self._desk is not None:
                 self._desk.check_usable()
             if self._client is None or self._client.is_over:
-                # The first one, or one in place of a client that was cut off and expelled.
+                # Connect on first use, and again if the client was disconnected and expelled.
                 if self._client is not None:
                     self._client.abandon(
                         "the administration client was expelled from the cluster; retry the request"
@@ -343,7 +342,7 @@ class Administration:
             if desk is not None:
                 desk.refuse_new_work()
         if client is not None:
-            # Ends what the worker waits for.
+            # This also unblocks the worker thread.
             client.abandon("the store was closed before the request completed")
         self._chronicle.close()
         self._worker.close(timeout_s)

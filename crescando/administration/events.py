@@ -1,12 +1,9 @@
-"""What happens to a cluster, in order: one chronicle for an administrator, and streams that read it.
+"""The cluster's event log, as fetched from the supervisors, and the streams that read it.
 
-Rules of the file: every super that has a session is asked at once for what
-comes next, and whoever answers first is heard, so that a super that dies,
-hangs or lags takes nothing away. Supers derive the same events from the same
-order; what is behind a position is told whole, so that two answers agree
-wherever they overlap. If no super knows any more what came next, that is told
-as an event of its own. All is bounded: a reader that is too slow misses events
-as one that was away does, and is told so.
+Every connected supervisor is long-polled, and the first reply is used, so a failed or lagging one delays
+nothing. Replies agree wherever they overlap, because supervisors derive events from the same log and report
+each position completely. Retention is bounded, both there and here; a reader that falls behind receives a
+`Missed` event.
 """
 
 from __future__ import annotations
@@ -41,10 +38,10 @@ from crescando.routing.happenings import (
 from crescando.types import NO_POSITION, ProcessId
 
 KEPT_MAX = 4096
-"""Events that are kept for readers, as many as supers remember."""
+"""Events retained for readers; supervisors retain the same number."""
 
 ASK_AGAIN_S = 0.25
-"""Spacing of looks for supers that are not asked yet."""
+"""Interval between checks for supervisors without an outstanding request."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -56,14 +53,9 @@ class Missed:
 
 @dataclass(frozen=True, slots=True)
 class Occurrence:
-    """A cluster event.
+    """A cluster event, such as `Joined`, `Failed`, `Began`, `Ended`, `Dropped` or `Missed`.
 
-    Attributes
-    ----------
-    position : int
-        The log position. Events can share a position, so resume from `EventStream.position`.
-    what : Happening or Missed
-        The event, such as `Joined`, `Failed`, `Began`, `Ended` or `Dropped`.
+    Events can share a log position, so resume from `EventStream.position`.
     """
 
     position: int
@@ -74,7 +66,7 @@ class Occurrence:
 
 
 def told(what: Happening | Missed) -> str:
-    """Say what happened, in a line."""
+    """Describe an event in one line."""
     match what:
         case Joined(process):
             return f"{process} joined"
@@ -105,13 +97,9 @@ def _named(change: MessageId) -> str:
 
 
 class Chronicle:
-    """The newest events, as supers tell them; begun with `start`.
+    """Polls the supervisors after `start`, and retains the newest events.
 
-    Parameters
-    ----------
-    client : callable
-        Gives the client process that asks now; called in the loop's thread, so that it must
-        not open one.
+    `client` returns the current client process. It is called in the event loop, so it must not connect.
     """
 
     def __init__(self, client: Callable[[], LoopBackend]) -> None:
@@ -123,25 +111,24 @@ class Chronicle:
         self._upto: int = NO_POSITION
         self._asked: set[ProcessId] = set()
         self._ignorant: dict[ProcessId, int] = {}
-        """From where on supers know something that do not know what comes next."""
+        """The supervisors that no longer have the next event, and where their history begins."""
         self._is_started = False
         self._is_closed = False
 
     def start(self) -> None:
-        """Begin to ask."""
         with self._lock:
             is_first, self._is_started = not self._is_started, True
         if is_first:
-            # What sessions there are is looked at in the loop's thread, which changes it.
+            # The set of connected supervisors may be read only in the event loop, which modifies it.
             self._client().call_later(0.0, self._tick)
 
     def close(self) -> None:
-        """Ask no more, and let readers end."""
+        """Stop polling and end the streams."""
         with self._lock:
             self._is_closed = True
         self._tell()
 
-    # Asking.
+    # Polling.
 
     def _tick(self) -> None:
         if self._is_closed:
@@ -168,7 +155,7 @@ class Chronicle:
         try:
             answer = future.result()
         except CrescandoError:
-            # It is asked again if it still has a session.
+            # `_tick` retries if the supervisor is still connected.
             return
         client = self._client()
         if isinstance(answer, Watched):
@@ -177,13 +164,13 @@ class Chronicle:
                 self._ask(client, process)
 
     def _take(self, process: ProcessId, answer: Watched, supers: set[ProcessId]) -> None:
-        """Hear one answer."""
+        """Append the new events of a reply, or a `Missed` event once no supervisor can fill a gap."""
         with self._lock:
             if answer.since > self._upto:
                 self._ignorant[process] = answer.since
                 others = self._asked | supers
                 if not others <= self._ignorant.keys():
-                    # Somebody else may know.
+                    # Another supervisor may still have the events.
                     return
                 first = min(self._ignorant.values())
                 self._append(Occurrence(first, Missed(self._upto)))
@@ -213,17 +200,14 @@ class Chronicle:
     # Reading.
 
     def after(self, position: int) -> tuple[list[Occurrence], Future[None]]:
-        """Give what is known behind a position, and what tells that there is more.
+        """Return the events after a position, and a future that completes when more arrive.
 
-        Raises
-        ------
-        ClosedError
-            If there is nothing and never will be.
+        Raises `ClosedError` if the log is closed and has no such events.
         """
         with self._lock:
             found = [event for event in self._events if event.position > position]
             if position < self._since:
-                # The rest of the position at which it begins may be gone too.
+                # Only some events of that position may remain, so the gap includes it.
                 found = [event for event in found if event.position > self._since]
                 found.insert(0, Occurrence(self._since, Missed(position)))
             if self._is_closed and not found:
@@ -231,7 +215,7 @@ class Chronicle:
             return found, self._changed
 
     def conclusion(self, change: MessageId) -> Occurrence | None:
-        """Give how a change of the keyspace ended, if that is known."""
+        """Return the event that completed or dropped a ring change, if it is retained."""
         with self._lock:
             for event in reversed(self._events):
                 if isinstance(event.what, Ended | Dropped) and event.what.change == change:

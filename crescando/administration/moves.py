@@ -1,11 +1,9 @@
-"""Changes of the keyspace as an administrator sees them: begun, followed, called off.
+"""Start, track and cancel ring changes on behalf of an administrator.
 
-Rules of the file: a move is planned for the present layout behind all changes
-under way; if the layout moves on before the order has it, it is planned again,
-a few times, and then told. Once ordered it is the cluster's, and goes on
-whoever asked for it: its administrator only looks. What became of it is told
-by the supers, which follow the order, and, should none of them answer, by the
-configuration.
+A move is planned against the layout that will exist after all changes in progress. If the layout changes
+before the move reaches the log, it is planned again. Once logged, it proceeds without this client, which only
+polls it. Its outcome comes from the supervisors' events or, if they do not respond, is inferred from the
+Config.
 """
 
 from __future__ import annotations
@@ -40,16 +38,15 @@ from crescando.routing.rubberband.placement import Weight
 from crescando.routing.rubberband.ring import Ring
 
 ATTEMPTS = 5
-"""How often a move is planned anew because the layout moved on; two administrators at once need one."""
+"""Limit on planning attempts; two concurrent administrators cause one retry."""
 
 POLL_S = 0.1
-"""Spacing of looks at moves under way."""
 
 ORDER_S = 60.0
-"""How long the order may take a message before it is taken for lost; a client gives up long before."""
+"""How long to wait for a change to reach the log; longer than the client's own timeout."""
 
 LOOKS = 20
-"""How often the end of a move is asked of the supers before it is taken from the configuration."""
+"""Polls to wait for the event that ends a move, before inferring its outcome from the Config."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -103,11 +100,11 @@ class Move(ControlHandle[Moved]):
         super().__init__(desk, self.outcome, lambda moved: moved, what)
         self.wish = wish
         self.plan: MovePlan | None = None
-        """As it was ordered; None before, and of a move that somebody else began."""
+        """The plan being executed; None until planning is complete."""
         self.change: MessageId | None = None
-        """The message that began it, once it is submitted."""
+        """The message that started the change, once it is submitted."""
         self.progress = Progress()
-        """How far it was at the last look."""
+        """The progress at the last poll."""
         self._cancel = cancel
         self._cancelled = ""
         self._looks = 0
@@ -131,16 +128,9 @@ class Move(ControlHandle[Moved]):
 
 
 class Moves:
-    """The moves that one administrator follows; all of it is for the worker's thread.
+    """Starts and tracks one administrator's moves; used only in the worker thread.
 
-    Parameters
-    ----------
-    backend : callable
-        Gives the client process that submits.
-    questions : Questions
-    chronicle : Chronicle
-    denial : callable
-        Says why the order would not take a change from here, as far as is known; empty if it would.
+    `denial` returns why this client may not change the cluster, or an empty string.
     """
 
     def __init__(
@@ -157,19 +147,19 @@ class Moves:
         self._followed: dict[MessageId, Move] = {}
         self._position = -1
 
-    # Beginning.
+    # Starting.
 
     def begin(self, move: Move) -> None:
-        """Plan a move and have it ordered."""
+        """Plan and submit a move; report any error through its handle."""
         try:
             self._begin(move)
-        except Exception as error:  # noqa: BLE001  # Whatever it is, whoever waits is told.
+        except Exception as error:  # noqa: BLE001  # Reported through the handle.
             self._fail(move, error)
 
     def _begin(self, move: Move) -> None:
         assert move.wish is not None
         if denial := self._denial():
-            # The routers would say so too, after each plan.
+            # The routers would refuse too, but only after every planning attempt.
             raise RefusedError(denial)
         weighed: Weighed | None = None
         for attempt in range(1, ATTEMPTS + 1):
@@ -186,19 +176,13 @@ class Moves:
                 move.change = None
                 if attempt == ATTEMPTS:
                     raise
-                # Most likely the layout moved on; if so, the next plan is for the new one.
+                # The layout has probably changed; plan against the new one.
                 continue
             self._follow(move, plan)
             return
 
     def _order(self, move: Move, message: Reconfigure) -> None:
-        """Submit the message that begins a move; returns when it is ordered.
-
-        Raises
-        ------
-        OperationError
-            If it is not, or nobody can tell.
-        """
+        """Submit a change and wait until it is in the log; raise `OperationError` if failed or unknown."""
         client = self._backend()
 
         def numbered(number: int) -> None:
@@ -210,7 +194,7 @@ class Moves:
             try:
                 ordered.result(POLL_S)
             except TimeoutError:
-                # A process that is slow to confirm need not be waited for, if the change is there.
+                # Once the Config contains the change, slow confirmations need not be awaited.
                 if self._is_under_way(move):
                     return
             except RefusedError:
@@ -230,15 +214,15 @@ class Moves:
             return False
         return any(change.id == move.change for change in config.changes)
 
-    # Following.
+    # Tracking.
 
     def planned(self, change: MessageId) -> tuple[Weight, ...]:
-        """Give what the copies of a change weigh, if it is followed."""
+        """Return the estimated size of each transfer of a change; empty if it is not tracked."""
         move = self._followed.get(change)
         return () if move is None or move.plan is None else move.plan.weights
 
     def look(self) -> float | None:
-        """See how far the moves are; gives the time until the next look, None if there is none to follow."""
+        """Update the tracked moves; return the delay until the next poll, or None if none remain."""
         if not self._followed:
             return None
         try:
@@ -248,7 +232,7 @@ class Moves:
                 move.progress = replace(move.progress, blocker=f"the routers ({error})")
             return POLL_S
         if position < self._position:
-            # A new leader has not learned yet what the one before it told.
+            # A new leader is still behind its predecessor.
             return POLL_S
         self._position = position
         told = self._questions.copies(config.changes)
@@ -263,14 +247,14 @@ class Moves:
         return POLL_S if self._followed else None
 
     def _conclude(self, change: MessageId, move: Move, config: Rubberband) -> None:
-        """Tell what has become of a move that is under way no more."""
+        """Resolve a move that is absent from the Config's changes in progress."""
         plan = move.plan
         assert plan is not None
         transformation = plan.transformation
         assert transformation is not None
         told = self._chronicle.conclusion(change)
         if told is None and move._looks < LOOKS:
-            # The supers will tell, or the router that was asked has not learned yet that it has begun.
+            # The event may be in flight, or the router may not have learned of the change yet.
             move._looks += 1
             return
         if told is None:
@@ -296,7 +280,7 @@ class Moves:
 
     @staticmethod
     def _reason(move: Move, config: Rubberband) -> str:
-        """Say why a move was dropped, as far as the configuration tells."""
+        """Infer from the Config why a move was dropped."""
         assert move.plan is not None
         parties = {party for copy in move.plan.copies for party in (copy.sender, copy.receiver)}
         out = sorted(parties.difference(config.storages))
@@ -308,16 +292,14 @@ class Moves:
         return move._cancelled or "it was cancelled, or an earlier change was dropped"
 
     def cancel(self, move: Move) -> None:
-        """Have a move dropped, if it has begun and not ended."""
+        """Request that a move be dropped, if it is in progress."""
         if move.done() or move.change is None:
             return
-        # Nobody waits for it: the supers tell what came of it. It is refused if the move has ended before.
+        # The outcome arrives as an event. The request is refused if the move has already ended.
         self._backend().order(DropChange(move.change, move._cancelled), _not_numbered)
 
-    # What others have begun.
-
     def adopt(self, make: Callable[[Change], Move]) -> tuple[Move, ...]:
-        """Give every change under way as a move to be followed, in the order in which they end."""
+        """Track every change in progress, including other clients', and return them in completion order."""
         _, config = self._questions.layout()
         if any(change.id not in self._followed for change in config.changes):
             weights, _ = self._questions.weights(config)
@@ -347,7 +329,7 @@ class Moves:
             move.outcome.set_exception(error)
 
     def end(self, error: Exception) -> None:
-        """Follow nothing any more; the moves go on."""
+        """Fail all handles and stop tracking; the changes themselves continue."""
         for move in self._followed.values():
             if not move.outcome.done():
                 move.outcome.set_exception(error)
@@ -355,7 +337,7 @@ class Moves:
 
 
 def has_effect(transformation: Transformation, ring: Ring) -> bool:
-    """Say whether a ring is as a transformation leaves the processes it is about."""
+    """Return whether a ring shows the result of a transformation."""
     at = dict(zip(ring.processes, ring.ids, strict=True))
     match transformation:
         case Expand(process, wanted) | Rebalance(process, wanted):
@@ -367,4 +349,4 @@ def has_effect(transformation: Transformation, ring: Ring) -> bool:
 
 
 def _not_numbered(_: int) -> None:
-    """A message of which nobody wants to know the number."""
+    """Discard the number assigned to a submitted message."""

@@ -1,8 +1,7 @@
-"""What a change of the keyspace would do, told before it begins: a dry run (RB13 §6.5).
+"""Dry runs of ring changes (RB13 §6.5; see ``docs/internals/papers.md``).
 
-Rules of the file: a plan is a value, worked out from a configuration, a wish
-and the weights of the ring; nothing is asked of anybody here. A plan that the
-order would refuse is a plan too: it says why, and copies nothing.
+A plan is a pure function of a Config, a change request and the estimated sizes of key ranges. A change that
+would be refused also has a plan, with the reason and no transfers.
 """
 
 from __future__ import annotations
@@ -32,7 +31,7 @@ from crescando.routing.rubberband.ring import Ring
 from crescando.types import KeyRange, ProcessId, Scope
 
 NOT_ORDERED = MessageId(ProcessId("client", "plan"), 0)
-"""Stands for the message that would begin a planned change."""
+"""Placeholder for the ID of the message that would start a planned change."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -160,7 +159,7 @@ class MovePlan:
 
 
 def describe(transformation: Transformation) -> str:
-    """Say what a transformation does, in a line."""
+    """Describe a transformation in one line."""
     match transformation:
         case Expand(process, at):
             return f"expand: {process} takes ring position {at:#018x}"
@@ -173,7 +172,7 @@ def describe(transformation: Transformation) -> str:
 
 
 def share(scope: Scope) -> str:
-    """Say how much of the ring some ranges are."""
+    """Format key ranges as a percentage of the ring."""
     width = sum(high - low + 1 for low, high in scope)
     return f"{width / 2**64:.1%} of the ring"
 
@@ -183,17 +182,7 @@ def _amount(rows: int, n_bytes: int) -> str:
 
 
 def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[str, ...] = ()) -> MovePlan:
-    """Give the plan of what is wished for, behind all changes that are under way.
-
-    Parameters
-    ----------
-    wish : Wish
-    config : Rubberband
-    weights : Weights
-        Of the ring, as its processes told.
-    unknown : tuple of str
-        What is to be warned of since it could not be learned.
-    """
+    """Plan a change that follows all changes in progress. `size_warnings` join the plan's warnings."""
     ring = config.target
     failed = frozenset(ring.processes) - config.storages
     transformation: Transformation | None = None
@@ -207,7 +196,7 @@ def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[st
             failed=failed,
             silent=config.pending,
             load=_load(config, weights),
-            # A range without rows counts a little, so that copies of nothing are spread too.
+            # Empty ranges count as one row, so that their transfers are spread too.
             weight=lambda piece: 1 + weights.rows_in(piece),
         )
         message = Reconfigure(transformation, plan.copies, config.layout)
@@ -233,7 +222,7 @@ def plan_for(wish: Wish, config: Rubberband, weights: Weights, unknown: tuple[st
 
 
 def plan_of(change: Change, config: Rubberband, weights: Weights) -> MovePlan:
-    """Give the plan of a change that somebody has begun."""
+    """Reconstruct the plan of a change in progress."""
     place = place_of(config.changes, change.id)
     before = target_of(config.ring, config.changes[:place])
     copies = tuple(_copy(copy, weights) for copy in change.copies)
@@ -242,7 +231,7 @@ def plan_of(change: Change, config: Rubberband, weights: Weights) -> MovePlan:
 
 
 def heavy_ranges(config: Rubberband, weights: Weights) -> tuple[KeyRange, ...]:
-    """Give the ranges that hold more than one part in 2n of the rows, n being the processes of the ring."""
+    """Return the ranges with more than 1/(2n) of all rows, where n is the number of ring members."""
     if not weights.n_rows:
         return ()
     return weights.heavier_than(weights.n_rows / (2 * len(config.target.processes)))
@@ -257,7 +246,7 @@ def _failed(config: Rubberband, ring: Ring) -> frozenset[ProcessId]:
 
 
 def _load(config: Rubberband, weights: Weights) -> dict[ProcessId, int]:
-    """Give what processes have to send for the changes under way."""
+    """Return the rows that each process has yet to send for the changes in progress."""
     load: dict[ProcessId, int] = {}
     for change in config.changes:
         for index, copy in enumerate(change.copies):

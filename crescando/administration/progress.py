@@ -1,4 +1,4 @@
-"""How far a change of the keyspace is, as its receivers tell."""
+"""The progress of a ring change, computed from the reports of its receivers."""
 
 from __future__ import annotations
 
@@ -65,15 +65,7 @@ class Progress:
 
 @dataclass(frozen=True, slots=True)
 class Copying:
-    """What the receivers of copies have told.
-
-    Attributes
-    ----------
-    copies : mapping of CopyId to CopyProgress
-        Of those that are not over.
-    silent : frozenset of ProcessId
-        Receivers that did not answer in time.
-    """
+    """The progress of unfinished range transfers, and the receivers that did not reply in time."""
 
     copies: Mapping[CopyId, CopyProgress]
     silent: frozenset[ProcessId] = frozenset()
@@ -85,16 +77,10 @@ def progress_of(
     told: Copying,
     planned: tuple[Weight, ...] = (),
 ) -> Progress:
-    """Give how far a change under way is.
+    """Sum the progress of a change's transfers.
 
-    Parameters
-    ----------
-    change : Change
-    place : int
-        How many are before it.
-    told : Copying
-    planned : tuple of Weight
-        Of each copy as it was weighed, if it was.
+    `n_ahead` is the number of changes queued before it. `planned` holds the estimated size of each transfer,
+    which is used until its receiver reports the actual size.
     """
     rows = n_bytes = rows_total = bytes_total = 0
     eta_s: float | None = 0.0

@@ -1,8 +1,7 @@
-"""What an administrator asks a cluster, through the sessions of one client process.
+"""An administrator's blocking requests to the cluster, each with a deadline.
 
-Rules of the file: every question blocks, with a deadline; none changes
-anything. Nobody is asked but over sessions that a client has: the router that
-leads for the configuration, storage processes for what they hold.
+The leader supplies the Config, and storage processes report data sizes and transfer progress. Only `retire`
+changes anything.
 """
 
 from __future__ import annotations
@@ -28,36 +27,29 @@ from crescando.routing.store import StoreConfig, unsupported
 from crescando.types import KeyRange, ProcessId
 
 ANSWER_S = 5.0
-"""How long an answer is waited for; a new leader is there by then."""
+"""Long enough for a leader election."""
 
 COPIES_S = 0.5
-"""How long receivers are waited for that are asked how copies get on."""
+"""Timeout for the receivers' progress reports."""
 
 PARTS = 16
-"""Parts in which an arc is weighed, and again each part in which much lies."""
+"""Sub-ranges into which a key range is split for size estimation."""
 
 FINE = 4
-"""A part is cut again while it holds more than one part in so many of what `plan` would warn of."""
+"""A sub-range is split again while it has more than 1/`REFINEMENT` of the `plans.heavy_ranges` threshold."""
 
 RETIRE_POLL_S = 0.02
-"""Spacing of looks whether a process has left."""
 
 ROUNDS_MAX = 16
-"""Sixteen cuts in sixteen parts lead from the whole ring to single positions."""
+"""Sixteen rounds of 16-way splits reach single positions of the 64-bit ring."""
 
 
 Weighed = tuple[Weights, tuple[str, ...]]
-"""The weights of the ring, and what could not be learned of them."""
+"""The estimated sizes of key ranges, and warnings about missing estimates."""
 
 
 class Questions:
-    """Asks for one administrator.
-
-    Parameters
-    ----------
-    backend : callable
-        Gives the client process to ask through.
-    """
+    """Sends requests through the client process that `backend` returns."""
 
     def __init__(self, backend: Callable[[], LoopBackend]) -> None:
         self._backend = backend
@@ -70,28 +62,16 @@ class Questions:
         return position, config
 
     def config(self, timeout_s: float = ANSWER_S) -> tuple[int, StoreConfig]:
-        """Give the present configuration, and the position it is of.
-
-        Raises
-        ------
-        CrescandoError
-            If nobody leads, or nobody answers in time.
-        """
+        """Return the leader's log position and Config; raises `CrescandoError` without a timely reply."""
         layout: tuple[int, StoreConfig] = answer(self._backend().layout(), timeout_s, "the lead router")
         return layout
 
     def plan(
         self, wish: Wish, config: Rubberband, weighed: Weighed | None = None
     ) -> tuple[MovePlan, Weighed | None]:
-        """Plan what is wished for, and give what was weighed for it too.
-
-        Parameters
-        ----------
-        weighed : optional
-            From a plan before, if one has just been made.
-        """
+        """Return a plan and its size estimate, which a retry can pass back as `estimate`."""
         if weighed is None:
-            # What cannot be whatever the weights are needs no weighing.
+            # Skip estimation for a request that is refused regardless of sizes.
             plan = plan_for(wish, config, Weights())
             if plan.refusal and not wish.needs_weights:
                 return plan, None
@@ -99,18 +79,13 @@ class Questions:
         return plan_for(wish, config, *weighed), weighed
 
     def weights(self, config: Rubberband) -> Weighed:
-        """Weigh the ring: finely where much lies.
-
-        Returns
-        -------
-        Weighed
-        """
+        """Estimate the data distribution over the ring, subdividing dense ranges."""
         pieces = cut_at((*config.ring.borders, *config.target.borders))
         known: dict[KeyRange, Weight] = {}
         silent: set[str] = set()
         wanted = [part for piece in pieces for part in cut(piece, PARTS)]
         for _ in range(ROUNDS_MAX):
-            # All of them may lie with one owner, which answers no longer question.
+            # One process may own all these ranges, and it limits the ranges per request.
             for start in range(0, len(wanted), RANGES_WEIGHED):
                 known.update(self._weigh(config, wanted[start : start + RANGES_WEIGHED], silent))
             weights = Weights.of(known)
@@ -124,16 +99,16 @@ class Questions:
         return weights, tuple(f"size estimate is incomplete: {each}" for each in sorted(silent))
 
     def retire(self, name: Name, timeout_s: float) -> ProcessId:
-        """Have a process leave that holds no position; gives it when it is no member any more.
+        """Request that a standby or supervisor leave, wait until it has, and return its ID.
 
         Raises
         ------
         SpecError
-            If no such process is a member, or it is no storage process and no super.
+            If no storage process or supervisor has that name.
         CrescandoError
-            If the order refuses, as it does while the process holds a position; it says why.
+            If the cluster refuses, as it does for a ring member.
         DeadlineError
-            If it takes longer than `timeout_s`; it may leave yet.
+            On timeout; the process may still leave.
         """
         deadline_s = time.monotonic() + timeout_s
         _, config = self.config(timeout_s)
@@ -142,7 +117,7 @@ class Questions:
         )
         told = self._backend().ask(process, Retire)
         while True:
-            # Looked at before the configuration is: one that has left has gone away too.
+            # Check the reply before reading the Config: leaving also fails the request, by disconnecting.
             fault = told.exception() if told.done() else None
             if told.done() and fault is None and isinstance(refused := told.result(), Retires):
                 raise refusal_error(refused.refusal)
@@ -156,7 +131,7 @@ class Questions:
             time.sleep(RETIRE_POLL_S)
 
     def copies(self, changes: Changes) -> Copying:
-        """Ask the receivers of changes how their copies get on."""
+        """Fetch the progress of range transfers from their receivers."""
         receivers = {copy.receiver for change in changes for copy in change.copies}
         asked = {receiver: self._backend().ask(receiver, AskCopies) for receiver in sorted(receivers)}
         deadline_s = time.monotonic() + COPIES_S
@@ -175,7 +150,10 @@ class Questions:
     def _weigh(
         self, config: Rubberband, ranges: Iterable[KeyRange], silent: set[str]
     ) -> dict[KeyRange, Weight]:
-        """Weigh ranges, each of which lies in one arc; what nobody tells weighs nothing."""
+        """Fetch each range's size from one replica; a range must not span a ring boundary.
+
+        A range without a reply counts as empty, and the reason is added to `errors`.
+        """
         asked: dict[ProcessId, list[KeyRange]] = {}
         found: dict[KeyRange, Weight] = dict.fromkeys(ranges, (0, 0))
         for each in found:
@@ -204,13 +182,7 @@ def _weigh_question(request: int, *, ranges: tuple[KeyRange, ...]) -> Weigh:
 
 
 def answer(future: Future[Any], timeout_s: float, whom: str) -> Any:
-    """Wait for an answer.
-
-    Raises
-    ------
-    CrescandoError
-        As the question failed; `DeadlineError` if it takes longer.
-    """
+    """Return a future's result, converting a timeout to `DeadlineError`."""
     try:
         return future.result(max(0.0, timeout_s))
     except TimeoutError:

@@ -1,4 +1,4 @@
-"""What single replicas hold: for those who compare them."""
+"""Read individual replicas, so that they can be compared."""
 
 from __future__ import annotations
 
@@ -9,17 +9,11 @@ from crescando.routing.store import StoreConfig
 from crescando.types import KeyRange, ProcessId
 
 READ_REPLICA_S = 60.0
-"""How long a replica may take to show all rows of a range."""
+"""Timeout for reading one replica of a key range."""
 
 
 def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, KeyRange], ...]:
-    """Give every live replica of every ring range of a table, in ring order.
-
-    Raises
-    ------
-    UnknownTableError
-        If there is no such table.
-    """
+    """Return each live replica of a table's key ranges, in ring order; raises `UnknownTableError`."""
     config.catalog.table(table)
     sets = [each for each in config.replica_sets() if each.table in ("", table)]
     return tuple((owner, each.key_range) for each in sets for owner in each.owners)
@@ -28,12 +22,9 @@ def live_replicas(config: StoreConfig, table: str) -> tuple[tuple[ProcessId, Key
 def read_replica(
     backend: LoopBackend, process: ProcessId, key_range: KeyRange, table: str, timeout_s: float
 ) -> Answer:
-    """Give one replica's rows of a ring range, behind what it executes in its present cycle.
+    """Return one replica's rows in a key range, as of the end of its current cycle.
 
-    Raises
-    ------
-    CrescandoError
-        If the process cannot be reached, or goes away meanwhile.
+    Raises `CrescandoError` if the process is unreachable or disconnects.
     """
     if table not in backend.catalog():
         backend.refresh_catalog().result(timeout_s)

@@ -1,10 +1,8 @@
-"""What an administrator asks for, and the transformation that it means for one configuration.
+"""An administrator's change request, and its resolution to a ring transformation.
 
-Rules of the file: a wish is checked for what is wrong whatever the cluster is
-when it is made; the rest is decided for a configuration, and decided anew for
-the next one if the layout moves on before the change is ordered. A process is
-named by its identity, as ``"storage/s2"`` or as ``"s2"``, whose present
-incarnation is meant then.
+Arguments are validated on construction. Everything that depends on the Config is decided in `resolve`, which
+is called again if the layout changes before the request reaches the log. A name such as ``"storage/s2"`` or
+``"s2"`` refers to the process's current incarnation.
 """
 
 from __future__ import annotations
@@ -36,34 +34,28 @@ MEANT = {
     "replace": ("process", "by"),
     "rebalance": ("process", "at"),
 }
-"""What may be said of each action."""
+"""The arguments that each action accepts."""
 
 ON_RING = "on the ring or on standby"
 
 GAIN_MIN = 0.02
-"""A rebalancing that nobody asked a position for must lighten the heaviest process by so large a share."""
+"""A rebalance without an explicit position must shrink the largest process by at least this fraction."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wish:
-    """A transformation of the keyspace as it was asked for.
+    """A requested ring change; raises `SpecError` for invalid arguments.
 
     Parameters
     ----------
-    action : str
     process : ProcessId or str, optional
-        The newcomer of an expansion, by default the first permitted standby; whom else it is about.
+        The process to add, remove, replace or move. ``expand`` defaults to the first permitted standby.
     at : int, optional
-        A ring position; by default the one that lightens the heaviest process most.
+        The ring position; by default, the one that shrinks the largest process most.
     by : ProcessId or str, optional
-        Who takes the place; by default the first permitted standby.
+        The replacement; by default, the first permitted standby.
     force : bool
-        Whether a contraction may leave fewer copies than are promised, or than live now.
-
-    Raises
-    ------
-    SpecError
-        If no cluster could do it.
+        Allow a contraction to leave fewer replicas than are configured or currently live.
     """
 
     action: Action
@@ -95,17 +87,11 @@ class Wish:
 
     @property
     def needs_weights(self) -> bool:
-        """Whether weights decide if there is anything to be done."""
+        """Whether the request's validity depends on data sizes."""
         return self.action == "rebalance" and self.at is None
 
     def resolve(self, config: Rubberband, weights: Weights) -> Transformation:
-        """Give the transformation that this means, behind all changes that are under way.
-
-        Raises
-        ------
-        SpecError
-            If there is none: the text names the cause and the mend.
-        """
+        """Return the transformation to apply after the changes in progress, or raise `SpecError`."""
         ring = config.target
         match self.action:
             case "expand":
@@ -188,16 +174,16 @@ def _preferred(config: Rubberband, options: Iterator[Transformation]) -> Transfo
 
 
 def able(config: Rubberband) -> frozenset[ProcessId]:
-    """Give the storage processes that can take part in a change."""
+    """Return the storage processes that can take part in a change."""
     return config.storages.difference(config.pending)
 
 
 def standbys(config: Rubberband) -> tuple[ProcessId, ...]:
-    """Give the storage processes that hold no ring position and are promised none, in order."""
+    """Return the available storage processes without a current or planned ring position, sorted."""
     taken = {*config.ring.processes, *config.target.processes}
     return tuple(sorted(able(config) - taken))
 
 
 def known_storages(config: Rubberband) -> tuple[ProcessId, ...]:
-    """Give every storage process that is a member or holds a ring position, or is to hold one."""
+    """Return every storage process that is a member or has a current or planned ring position."""
     return tuple(sorted({*config.storages, *config.ring.processes, *config.target.processes}))

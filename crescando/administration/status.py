@@ -1,7 +1,6 @@
-"""A cluster at a glance: what its configuration, its routers and its processes tell.
+"""The result of ``store.cluster.status()`` and its text form.
 
-Rules of the file: a status is a value and its own text. Everything in it but the
-processes' states follows from the configuration.
+Everything but the leader, process liveness and transfer progress is derived from the Config.
 """
 
 from __future__ import annotations
@@ -52,7 +51,7 @@ class Place:
         The storage process.
     state : str
         ``serving``; ``failed`` if declared failed and not yet replaced; or ``silent`` if a majority of
-        the supers suspects it but it holds the last live replica of a range.
+        the supervisors suspects it but it holds the last live replica of a range.
     """
 
     at: int
@@ -126,7 +125,7 @@ class ClusterStatus:
         The processes of each role.
     replication : int
         The configured number of replicas of each row; the lowest, if tables differ.
-    ring : tuple of Place
+    ring : tuple of RingMember
         The ring members, by ascending position.
     ranges : tuple of RangeStatus
         The key ranges in ascending order; they cover the whole ring. Without a ring, one for each table.
@@ -135,7 +134,7 @@ class ClusterStatus:
     changes : tuple of ChangeStatus
         Ring changes in progress, in the order in which they will complete.
     suspicions : mapping of ProcessId to tuple of ProcessId
-        For each suspected process, the supers that suspect it.
+        For each suspected process, the supervisors that suspect it.
     layout : MessageId or None
         The message that created the current or pending layout.
     stale : str
@@ -214,7 +213,7 @@ class ClusterStatus:
 
 
 def extent(parts: Collection[RangeStatus | ReplicaSet]) -> str:
-    """Describe data by its tables, or by its share of the ring if all tables are placed alike."""
+    """Describe data by its tables, or by its share of the ring if all tables share one placement."""
     names = sorted({repr(each.table) for each in parts if each.table})
     if not names:
         return share(tuple(each.key_range for each in parts))
@@ -250,7 +249,7 @@ def _named(status: ProcessStatus) -> str:
 def by_role(
     processes: Iterable[ProcessStatus],
 ) -> tuple[tuple[ProcessStatus, ...], tuple[ProcessStatus, ...]]:
-    """Divide processes into storage processes and supers."""
+    """Split processes into storage processes and supervisors."""
     known = tuple(processes)
     return (
         tuple(status for status in known if status.process.role == "storage"),
@@ -268,22 +267,7 @@ def status_of(
     progress: Mapping[MessageId, Progress],
     stale: str = "",
 ) -> ClusterStatus:
-    """Give the status that a configuration tells.
-
-    Parameters
-    ----------
-    config : StoreConfig
-    position : int
-        Of the last message that was learned.
-    lead_router : ProcessId or None
-    routers : sequence of ProcessStatus
-    is_alive : mapping
-        What else is known of storage processes and supers than that they are members.
-    progress : mapping
-        How far the changes under way are.
-    stale : str
-        Why the configuration is not the present one.
-    """
+    """Build the status from a Config. Entries in `observed` override the liveness that it implies."""
     pending, failed = config.pending, config.failed
 
     def of(process: ProcessId) -> ProcessStatus:

@@ -1,8 +1,6 @@
-"""One thread that does what an administrator has asked for, a job at a time, and looks around between.
+"""The thread that runs administrative jobs one at a time and polls moves between them.
 
-Planning takes up to seconds and waits for answers; neither may happen in the
-event loop, in which all protocol cores of an embedded store run, nor need the
-caller wait for it.
+Planning blocks for up to seconds, so it can run neither in the event loop nor in the caller's thread.
 """
 
 from __future__ import annotations
@@ -22,15 +20,10 @@ Job = Callable[[], Any]
 
 
 class Worker:
-    """The thread; begun with the first job.
+    """A job queue whose thread starts with the first job.
 
-    Parameters
-    ----------
-    look : callable
-        Called between jobs; gives the seconds until it wishes to be called again, None for
-        not before the next job.
-    failed : callable
-        Called with what `look` raises: whoever waits for it must not wait for ever.
+    `poll` runs after each job and returns the delay until its next call, or None to wait for a job.
+    `on_error` receives its exceptions, so that waiting callers can be failed.
     """
 
     def __init__(self, look: Callable[[], float | None], failed: Callable[[Exception], object]) -> None:
@@ -42,13 +35,7 @@ class Worker:
         self._is_closed = False
 
     def submit(self, job: Job) -> Future[Any]:
-        """Have a job done after those before.
-
-        Raises
-        ------
-        ClosedError
-            If the worker has been closed.
-        """
+        """Queue a job; raises `ClosedError` after `close`."""
         future: Future[Any] = Future()
         with self._changed:
             if self._is_closed:
@@ -63,7 +50,7 @@ class Worker:
         return future
 
     def close(self, timeout_s: float) -> None:
-        """Do nothing more; what waits fails as closed."""
+        """Stop the thread; queued jobs fail with `ClosedError`."""
         with self._changed:
             self._is_closed = True
             self._changed.notify()
@@ -84,11 +71,11 @@ class Worker:
             if job is not None and future is not None:
                 try:
                     future.set_result(job())
-                except BaseException as error:  # noqa: BLE001  # Raised again where it was asked for.
+                except BaseException as error:  # noqa: BLE001  # Re-raised in the caller.
                     future.set_exception(error)
             try:
                 pause_s = self._look()
-            except Exception as error:  # Whatever it is, this thread goes on.
+            except Exception as error:  # The thread must survive any error.
                 logger.error("could not poll the changes in progress: %r", error, exc_info=error)
                 self._failed(error)
                 pause_s = None

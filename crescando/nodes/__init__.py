@@ -1,7 +1,9 @@
-"""The server process and the launcher that starts a cluster of them.
+"""Run a cluster as operating-system processes (*nodes*), configured by a cluster file.
 
-Entry point: `node.Node`.
-Reading order: clusterfile, node, lifecycle, launcher, health, doctor.
+Entry point: `server.node.Node`.
+
+Reading order: clusterfile, discovery, then the subpackages server, launch, monitor and recovery. `launch`
+imports `server`, which imports `monitor` and `recovery`; all of them use the modules at this level.
 """
 
 from crescando._moved import old_names

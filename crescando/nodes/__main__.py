@@ -1,8 +1,7 @@
-"""One node, as the launcher starts it: ``python -m crescando.nodes FILE NAME …``.
+"""The child process that the launcher starts for each node: ``python -m crescando.nodes FILE NAME …``.
 
-Rules of the file: one JSON line on standard output when the process takes part,
-or has failed; the node ends on SIGTERM, and when its standard input ends, since
-then nobody is left who could end it. Then it does not matter how.
+It prints a JSON line on standard output when it is ready or has failed. It stops on SIGTERM, and when
+standard input closes, which means that the launcher has exited or is stopping the cluster.
 """
 
 from __future__ import annotations
@@ -22,13 +21,7 @@ from crescando.nodes.lifecycle import END_S, FAILED, make_node, run_node
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run a node until somebody ends it.
-
-    Returns
-    -------
-    int
-        0 if it was ended, 2 if it could not begin, 3 if its process stopped by itself, 4 if rows were lost.
-    """
+    """Run one node and return the exit status from `run_node`."""
     parser = argparse.ArgumentParser(prog="python -m crescando.nodes")
     parser.add_argument("file", help="cluster file")
     parser.add_argument("name", help="node to run, such as s1")
@@ -58,11 +51,11 @@ def main(arguments: Sequence[str] | None = None) -> int:
 
 
 def _parent() -> threading.Event:
-    """Give an event that is set when whoever started this process is gone; who hangs then is ended."""
+    """Return an event that is set when standard input closes; force an exit `STOP_TIMEOUT_S` later."""
     gone = threading.Event()
 
     def wait() -> None:
-        # Not the text stream: it must not be locked while the interpreter ends.
+        # Not sys.stdin, whose lock must not be held during interpreter shutdown.
         while os.read(0, 4096):
             pass
         gone.set()

@@ -1,7 +1,7 @@
-"""Where processes listen, as far as is known here.
+"""The known addresses of cluster processes.
 
-Rules of the file: a place belongs to a role and a name, whatever life of it
-runs there; who is really there proves it in the handshake.
+Addresses are keyed by role and node name, not by incarnation. They are not trusted: the handshake
+authenticates the peer.
 """
 
 from __future__ import annotations
@@ -18,30 +18,23 @@ if TYPE_CHECKING:
 
 
 def places_of(seats: Iterable[Seat]) -> tuple[Place, ...]:
-    """Give where the processes of a cluster file listen, and their nodes with them."""
+    """Return the addresses of cluster-file entries, for both the process and its node."""
     return tuple(Place(role, seat.node, seat.host, seat.port) for seat in seats for role in (seat.role, NODE))
 
 
 class AddressBook:
-    """Addresses by role and name; later news replaces earlier.
-
-    Parameters
-    ----------
-    places : iterable of Place, optional
-    """
+    """Maps role and node name to host and port."""
 
     def __init__(self, places: Iterable[Place] = ()) -> None:
         self._known: dict[tuple[str, str], tuple[str, int]] = {}
         self.learn(places)
 
     def learn(self, places: Iterable[Place]) -> None:
-        """Take what somebody says of where processes listen."""
+        """Add addresses, replacing earlier ones."""
         self._known.update({(place.role, place.node): (place.host, place.port) for place in places})
 
     def locate(self, process: ProcessId) -> Address | None:
-        """Give a process's address, or None if nobody has said it."""
         return self._known.get((process.role, process.node))
 
     def places(self) -> tuple[Place, ...]:
-        """Give everything that is known."""
         return tuple(Place(role, node, host, port) for (role, node), (host, port) in self._known.items())

@@ -27,13 +27,13 @@ from crescando.types import ProcessId
 
 HOST = "127.0.0.1"
 PORTS = {"routers": 7401, "storages": 7421, "supers": 7461}
-"""Where the first process of each kind listens if the file does not say; the others follow."""
+"""Default port of the first node of each role; the others count up from it."""
 
 MONITORING_OFFSET = 2000
 """Default distance between a node's own port and its monitoring port."""
 
 GROUP_MAX = 10_000
-"""Processes of one kind; whoever asks for more has mistyped."""
+"""Limit on nodes per role, to catch typing errors."""
 
 _KINDS = {"routers": "router", "storages": "storage", "supers": "super"}
 _LETTERS = {"routers": "r", "storages": "s", "supers": "u"}
@@ -47,7 +47,7 @@ _PARTS = {
     "client": "client",
     "durability": "durability",
 }
-"""Tables of the file, and the part of the specification that each sets."""
+"""Maps a TOML table to the `ClusterSpec` attribute that it sets."""
 
 _POLICIES = ("healing", "balancing", "durability")
 
@@ -276,10 +276,10 @@ def _spec(
     for part, name in defaults.items():
         default = getattr(ClusterSpec(), name)
         given = _checked(part, tables[part], _types_of(default))
-        # Policies look at themselves, and have keys that may be 0.
+        # Policies validate themselves, and some of their settings may be 0.
         parts[name] = replace(default, **(given if part in _POLICIES else _above_zero(part, given)))
     with warnings.catch_warnings():
-        # A file is read by many commands; its writer is told once, by `doctor`.
+        # Many commands read the file, so warnings are left to `crescando doctor`.
         warnings.simplefilter("ignore")
         try:
             return ClusterSpec(
@@ -310,14 +310,14 @@ def _choices(cluster: Mapping[str, Any], options: Mapping[str, Any]) -> dict[str
 
 
 def _in_the_file(text: str) -> str:
-    """Give an error of the specification with the names that its settings have in a file."""
+    """Rewrite the setting names in a `ClusterSpec` error message to their cluster-file names."""
     for table, part in _PARTS.items():
         text = re.sub(rf"\b{part}\.", f"{table}.", text)
     return text
 
 
 def _types_of(part: Any) -> dict[str, type]:
-    """Give the keys of a table that sets a part, and what each takes."""
+    """Return the keys and types of a settings dataclass."""
     return {key.name: _TYPES.get(str(key.type), str) for key in fields(part)}
 
 
@@ -349,7 +349,7 @@ def _seats(
 
 
 def _monitored(seats: tuple[Seat, ...], table: Mapping[str, Any]) -> tuple[Seat, ...]:
-    """Return the seats with the addresses that ``[monitoring]`` assigns."""
+    """Return the entries with the addresses that ``[monitoring]`` assigns."""
     given = _checked("monitoring", table, _MONITORING)
     ports = _checked("monitoring.ports", given.get("ports", {}), {seat.node: int for seat in seats})
     if given and "enabled" not in given:
@@ -377,7 +377,7 @@ def _monitored(seats: tuple[Seat, ...], table: Mapping[str, Any]) -> tuple[Seat,
 
 
 def _checked(table: str, values: Mapping[str, Any], types: Mapping[str, type]) -> dict[str, Any]:
-    """Give the values of a table; raises for unknown keys and wrong types."""
+    """Return a table's values; raise `SpecError` for an unknown key or a wrong type."""
     known = tuple(types)
     for key, value in values.items():
         if key not in types:
@@ -394,7 +394,7 @@ def _checked(table: str, values: Mapping[str, Any], types: Mapping[str, type]) -
 
 
 def _above_zero(table: str, given: dict[str, Any]) -> dict[str, Any]:
-    """Give the values of a table back; raises if one is not above 0."""
+    """Return the values; raise `SpecError` unless all are positive."""
     for key, value in given.items():
         if not value > 0:
             raise SpecError(f"{table}.{key} must be greater than 0, not {value!r}")

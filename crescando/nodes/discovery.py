@@ -1,4 +1,7 @@
-"""Asking nodes how they stand, from an event loop or from outside of one."""
+"""Send requests directly to nodes, bypassing the log, so that they work without a leader.
+
+`NodeClient` is used inside an event loop. The functions block and run their own loop, for the CLI.
+"""
 
 from __future__ import annotations
 
@@ -35,19 +38,12 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 ANSWER_S = 6.0
-"""How long a node may take to answer: a little longer than a handshake may."""
+"""Slightly longer than the handshake timeout."""
 
 
 @dataclass(frozen=True, slots=True)
 class Heard:
-    """What a node said, and when that was.
-
-    Attributes
-    ----------
-    described : Described
-    asked_s, told_s : float
-        Of this host's calendar: it was said in between.
-    """
+    """A node's state, with the local wall-clock times of request and reply for estimating clock skew."""
 
     described: Described
     asked_s: float
@@ -55,14 +51,7 @@ class Heard:
 
 
 class Asking:
-    """A process that asks nodes, in a running loop.
-
-    Parameters
-    ----------
-    asker : Asker
-    transport : NetworkTransport
-    loop : LoopThread
-    """
+    """Drives a `protocol.discovery` core and makes its requests awaitable; use it in the loop's thread."""
 
     def __init__(self, asker: Asker, transport: NetworkTransport, loop: LoopThread) -> None:
         self._asker = asker
@@ -70,22 +59,20 @@ class Asking:
         self._pump = Pump(asker, transport, loop.agenda)
 
     def start(self) -> None:
-        """Begin; in the loop's thread."""
         self._pump.start()
 
     def stop(self) -> None:
-        """End; in the loop's thread."""
         self._pump.stop()
 
     async def ask(self, node: ProcessId, timeout_s: float = ANSWER_S) -> Described | None:
-        """Ask a node how it stands; None if it does not answer."""
+        """Return a node's state; None if it does not reply."""
         told = await self.request(node, Describe(), timeout_s)
         return told if isinstance(told, Described) else None
 
     async def change_routers(
         self, node: ProcessId, wish: ChangeRouters, timeout_s: float = ANSWER_S
     ) -> str | None:
-        """Ask a node to propose a change of the routers; gives why it cannot be, None without an answer."""
+        """Request a router group change; return the refusal, "" if accepted, or None without a reply."""
         told = await self.request(node, wish, timeout_s)
         return told.fault if isinstance(told, RoutersChanged) else None
 
@@ -109,21 +96,7 @@ class Asking:
 def describe_all(
     file: ClusterFile, credentials: FileCredentials, nodes: Iterable[str]
 ) -> Mapping[str, Heard | str]:
-    """Ask nodes of a cluster file, all at once.
-
-    Parameters
-    ----------
-    file : ClusterFile
-    credentials : FileCredentials
-        Of a client.
-    nodes : iterable of str
-        Their processes' names.
-
-    Returns
-    -------
-    mapping of str to Heard or str
-        What each said of itself, or why it said nothing.
-    """
+    """Query the named nodes concurrently; return each one's state, or why it did not reply."""
 
     async def ask_all(asking: Asking, transport: NetworkTransport) -> dict[str, Heard | str]:
         wanted = list(nodes)

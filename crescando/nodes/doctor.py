@@ -1,9 +1,7 @@
-"""What is wrong, or will be, with a cluster and its host: each finding with what mends it.
+"""The checks of ``crescando doctor``: this host, the cluster file, certificates and running nodes.
 
-Rules of the file: nothing is changed and nothing is started. What cannot be
-looked at from here is a finding too; what belongs to other hosts is looked at
-there. A finding is a *fault* if the cluster cannot run with it, a *warning* if it
-can, for now.
+A result is a *fault* if the cluster cannot run correctly with it, and a *warning* if it can for now. A check
+that cannot be made is reported too. Files and ports of other hosts must be checked on those hosts.
 """
 
 from __future__ import annotations
@@ -39,29 +37,23 @@ from crescando.warming import VARIABLE, compiling
 Grade = Literal["good", "warning", "fault"]
 
 FILES_MIN = 4096
-"""Each client has a session with every process: a thousand of them need a thousand sockets at each."""
+"""Every client connects to every process, so each node needs one socket per client."""
 
 CLOCK_S = 2.0
-"""Clocks may differ by so much: certificates are valid to the minute, and people read logs side by side."""
+"""Tolerated clock skew. Clocks matter only for certificate validity and for comparing logs."""
 
 EXPIRES_SOON = datetime.timedelta(days=3)
 
 JAVA_MIN = 17
-"""The oldest that the present Spark runs on."""
+"""The oldest version that Spark supports."""
 
 
 @dataclass(frozen=True, slots=True)
 class Finding:
-    """One thing that was looked at.
+    """The result of one check.
 
-    Attributes
-    ----------
-    what : str
-        Of what kind it is, such as ``certificates``.
-    grade : str
-    text : str
-    mend : str
-        What to do about it; empty if nothing need be done.
+    `what` is its category, such as ``certificates``, and `mend` the suggested fix, if any. The field names
+    are the keys of ``crescando doctor --json``.
     """
 
     what: str
@@ -75,23 +67,13 @@ class Finding:
 
 
 def examine(file: ClusterFile, *, client: str) -> tuple[Finding, ...]:
-    """Look at everything.
-
-    Parameters
-    ----------
-    file : ClusterFile
-    client : str
-        The client as which nodes are asked.
-    """
+    """Run all checks, querying nodes as the named client."""
     return (
         *_host(),
         *_shape(file),
         *_certificates(file),
         *_nodes(file, client),
     )
-
-
-# This host.
 
 
 def _host() -> Iterator[Finding]:
@@ -127,7 +109,7 @@ def _host() -> Iterator[Finding]:
 
 
 def java() -> Finding:
-    """Look for the Java that Spark would run on."""
+    """Check the Java runtime that Spark would use."""
     home = os.environ.get("JAVA_HOME")
     java = str(Path(home, "bin", "java")) if home else shutil.which("java")
     mend = f"install Java {JAVA_MIN} or newer, or set JAVA_HOME; only Spark requires it"
@@ -141,14 +123,11 @@ def java() -> Finding:
     found = re.search(r'version "(\d+)(?:\.(\d+))?', told.stderr + told.stdout)
     if found is None:
         return Finding("Java", "warning", f"{java} did not report its version", mend)
-    # Before 9 it was called 1.8 and the like.
+    # Versions before 9 have the form 1.8.
     version = int(found[2] or 0) if found[1] == "1" else int(found[1])
     if version < JAVA_MIN:
         return Finding("Java", "warning", f"{java} is version {version}", mend)
     return Finding("Java", "good", f"{java} is version {version}")
-
-
-# The file.
 
 
 def _shape(file: ClusterFile) -> Iterator[Finding]:
@@ -190,9 +169,6 @@ def _shape(file: ClusterFile) -> Iterator[Finding]:
         )
 
 
-# Certificates.
-
-
 def _certificates(file: ClusterFile) -> Iterator[Finding]:
     what = "certificates"
     folder = file.certificates
@@ -214,7 +190,7 @@ def _certificates(file: ClusterFile) -> Iterator[Finding]:
                 elsewhere.append(seat.node)
             elif not has_authority:
                 yield Finding(what, "fault", f"{path} is missing", _said_mend(file, seat.node))
-            # Else it is issued when the node starts.
+            # Otherwise the node issues it at startup.
             continue
         found = check(path)
         names = f"{seat.role}/{seat.node}", f"node/{seat.node}"
@@ -248,9 +224,6 @@ def _said_mend(file: ClusterFile, node: str) -> str:
     except CrescandoError as error:
         return str(error).rpartition("; ")[2]
     return ""
-
-
-# Nodes and ports.
 
 
 def _nodes(file: ClusterFile, client: str) -> Iterator[Finding]:
@@ -314,7 +287,7 @@ def _node_mend(file: ClusterFile, node: NodeHealth) -> str:
 
 
 def _agreement(health: Health) -> Iterator[Finding]:
-    """Tell of versions and clocks that differ."""
+    """Compare the nodes' versions and clocks with this host's."""
     asked = [node for node in health.nodes if node.described is not None]
     versions = {node.described.version for node in asked if node.described is not None}
     if versions == {VERSION}:
@@ -342,7 +315,7 @@ def _agreement(health: Health) -> Iterator[Finding]:
 
 
 def _is_here(seat: Seat) -> bool:
-    """Say whether a process is to listen on this host, as far as its address tells."""
+    """Return whether a node's address belongs to this host."""
     with socket.socket(_family(seat), socket.SOCK_STREAM) as probe:
         try:
             probe.bind((seat.host, 0))
@@ -356,7 +329,7 @@ def _family(seat: Seat) -> socket.AddressFamily:
 
 
 def _free_ports(file: ClusterFile) -> Iterator[Finding]:
-    """Tell of ports that somebody else has, while no node answers."""
+    """Check that the local nodes' ports are free; used when no node responds."""
     if not Components.of(file.spec).uses_tcp:
         return
     n_free = 0

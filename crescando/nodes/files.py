@@ -1,4 +1,4 @@
-"""The certificates of a cluster file's processes: found, or issued where the authority's key is."""
+"""Find the certificates of nodes and clients, issuing them if the CA's key is on this host."""
 
 from __future__ import annotations
 
@@ -15,31 +15,19 @@ if TYPE_CHECKING:
 
 
 def file_of(folder: Path, role: str, node: str) -> Path:
-    """Give where the certificate of a process is kept."""
     return folder / f"{role}-{node}.pem"
 
 
 def certificate_for(file: ClusterFile, seat: Seat) -> Path:
-    """Give the file of a seat's node, issued if there is none and the authority's key is here.
-
-    Raises
-    ------
-    CredentialsError
-        If there is none, and what mends that.
-    """
+    """Return a node's certificate file; raise `CredentialsError` if it is missing and cannot be issued."""
     return _file(file.certificates, file.name, seat.role, seat.node, (f"{NODE}/{seat.node}",))
 
 
 def client_credentials(place: Path | str, name: str = "app") -> FileCredentials:
-    """Give the credentials of a client.
+    """Load a client's credentials from a certificate file or a ``crescando certs`` directory.
 
-    Parameters
-    ----------
-    place : path
-        Its file, or the folder that ``crescando certs`` keeps files in.
-    name : str
-        Of the client, if `place` is a folder. The client ``admin`` has the right to administer the
-        cluster if its file is issued here.
+    In a directory, `name` selects the client. A certificate issued here for ``admin`` has the admin
+    privilege.
     """
     path = Path(place)
     if not path.exists():
@@ -53,7 +41,7 @@ def _file(folder: Path, cluster: str | None, role: str, node: str, further: tupl
     try:
         from crescando.certificates import AUTHORITY_KEY_FILE, Authority
     except ImportError:
-        # Without cryptography certificates can be used, and not made.
+        # Without the cryptography package, certificates can be used but not issued.
         has_authority = False
     else:
         has_authority = (folder / AUTHORITY_KEY_FILE).exists()

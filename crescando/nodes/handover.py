@@ -1,8 +1,8 @@
-"""A stopping storage node without a data directory moves its last copies to other nodes.
+"""Before a storage node without a data directory stops, move the rows that only it holds to other nodes.
 
-The configuration lags behind failures, so a replica counts only if its node responds and is not
-stopping. A node marks itself as stopping before it polls the others. Of two replicas that stop
-together, at least one therefore sees that it cannot rely on the other.
+The Config lags behind failures, so a replica counts only if its node responds and is not stopping. A node
+marks itself as stopping before it polls the others. Of two replicas that stop together, at least one
+therefore sees that it cannot rely on the other.
 """
 
 from __future__ import annotations
@@ -61,18 +61,8 @@ def handover_moves(
 class Handover:
     """The handover of one storage process; runs in its event loop.
 
-    Parameters
-    ----------
-    hosted : Hosted
-        The storage process.
-    asking : Asking
-    grace_s : float
-        How long to wait while no move is possible.
-
-    Attributes
-    ----------
-    is_last : bool
-        Whether the process holds a last copy, as far as is known.
+    `grace_s` is how long to wait while no move is possible. `is_last` records whether the process held the
+    last replica of a range at the latest check.
     """
 
     def __init__(self, hosted: Hosted, asking: Asking, grace_s: float) -> None:

@@ -1,7 +1,6 @@
-"""How a cluster of nodes is, from what each of them says of itself.
+"""Cluster health for ``crescando status``, the dashboard and rolling restarts.
 
-Rules of the file: everybody is asked, not only the routers, so that what is
-wrong shows also when nothing can be ordered any more.
+Every node is queried directly, so that problems are visible even when the routers have no majority.
 """
 
 from __future__ import annotations
@@ -27,18 +26,18 @@ from crescando.types import FULL_RING, ProcessId
 
 @dataclass(frozen=True, slots=True)
 class NodeHealth:
-    """How one node is.
+    """The health of one node.
 
     Attributes
     ----------
-    seat : Seat
     host : Hosts or None
-        Its process as it stands; None if there is none, or the node does not answer.
+        The state of its process; None if that has not started or the node does not respond.
     fault : str
-        Why it is not well; empty if it is.
+        Why it is unhealthy; empty otherwise.
     described : Described or None
-    clock_s : float
-        How far its clock is ahead of ours; about.
+        The node's full reply.
+    skew_s : float
+        A lower bound on how far its clock is ahead of this host's; negative if it is behind.
     is_removed : bool
         Whether it was removed from the cluster on request, so that its absence is not a fault.
     """
@@ -58,20 +57,18 @@ class NodeHealth:
 
 @dataclass(frozen=True, slots=True)
 class Health:
-    """How a cluster is.
+    """The health of a cluster.
 
     Attributes
     ----------
-    name : str
-    nodes : tuple of NodeHealth
     lead : ProcessId or None
-        The router that most of those who answer believe to lead.
+        The leader according to most responding nodes.
     config : StoreConfig or None
-        The newest configuration that a router has told.
+        The newest Config that a router reported.
     problems : tuple of Problem
         Cluster-wide problems, the most severe first.
     min_replicas : int or None
-        Responding replicas of the least replicated key range; None without a configuration.
+        Responding replicas of the least replicated key range; None without a Config.
     """
 
     name: str
@@ -93,7 +90,6 @@ class Health:
         )
 
     def to_json(self) -> dict[str, Any]:
-        """Give plain values."""
         config = self.config
         return {
             "cluster": self.name,
@@ -145,7 +141,7 @@ class Health:
             lost = ", ".join(str(process) for process in sorted(config.failed))
             ring = config.ring
             short = "" if ring.replication == ring.promised else f" of {ring.promised} configured"
-            # The place of one that has failed is still counted, and nobody has its copies.
+            # The ring's replication factor still counts a failed process.
             few = f", fewer for ranges on {lost} (failed, not yet replaced)" if lost else ""
             if not lost and self.min_replicas is not None and self.min_replicas < ring.replication:
                 few = ", fewer for the ranges reported above"
@@ -179,7 +175,7 @@ class Health:
 
 
 def look(file: ClusterFile, credentials: FileCredentials) -> Health:
-    """Ask every node of a cluster file how it is."""
+    """Query every node of a cluster file and assess the replies."""
     told = describe_all(file, credentials, [seat.node for seat in file.seats])
     config = _newest(told)
     retired = set(() if config is None else config.retired)
@@ -234,13 +230,13 @@ def _health_of(seat: Seat, heard: Heard | str, *, is_retired: bool) -> NodeHealt
         fault = f"has stopped: {host.reason}"
     else:
         fault = "" if host.is_ready or host.is_standby else "cannot reach a lead router"
-    # Within the time that asking this one took, nobody can say.
+    # A difference within the round trip cannot be attributed to the clock.
     ahead_s = max(0.0, told.now_s - heard.told_s) - max(0.0, heard.asked_s - told.now_s)
     return NodeHealth(seat, host, fault, told, ahead_s)
 
 
 def _spares(config: StoreConfig) -> Set[ProcessId]:
-    """Give the storage processes that have no place on the ring."""
+    """Return the storage processes that hold no key range."""
     return config.storages - config.holders((FULL_RING,))
 
 
@@ -256,5 +252,5 @@ def _newest(told: Mapping[str, Heard | str]) -> StoreConfig | None:
     try:
         return decode_config(found[1]) if found[1] else None
     except RemoteProtocolError:
-        # A node of another version; `doctor` tells of it.
+        # The node runs another version, which `crescando doctor` reports.
         return None

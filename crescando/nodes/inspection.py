@@ -1,4 +1,4 @@
-"""What is said of the processes of an event loop; read in its thread."""
+"""Describe the processes of an event loop, for discovery replies and metrics; call it in that loop."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ VERSION = importlib.metadata.version("crescando")
 
 
 def lead_of(core: ProcessCore | None) -> ProcessId | None:
-    """Give the router that a process believes to lead."""
+    """Return the leader according to a process."""
     if isinstance(core, Router):
         lead: ProcessId | None = core.broadcast.leader
         return lead
@@ -27,21 +27,20 @@ def lead_of(core: ProcessCore | None) -> ProcessId | None:
 
 
 def position_of(core: ProcessCore | None) -> int:
-    """Give the last position that a process has learned or delivered."""
+    """Return the last log position that a process has learned or delivered."""
     if isinstance(core, Router):
         return int(core.mseq.position)
     return int(getattr(getattr(core, "multicast", None), "delivered", NO_POSITION))
 
 
 def stands_by(core: ProcessCore | None) -> bool:
-    """Say whether a process is a router with no place in the ordering group, nor a former life with one."""
+    """Return whether a process is a router of which no incarnation is in the router group."""
     if not isinstance(core, Router):
         return False
     return all(member.node != core.me.node for member in core.broadcast.membership.members)
 
 
 def host_of(process: ProcessId, hosted: Hosted, counters: dict[str, int]) -> Hosts:
-    """Say how one process stands."""
     lead = lead_of(hosted.core)
     return Hosts(
         process=process,
@@ -61,18 +60,10 @@ def describe_processes(
     places: Iterable[Place],
     request_bytes: int,
 ) -> Described:
-    """Say how processes stand.
+    """Describe the local processes; `processes` is None before any has started.
 
-    Parameters
-    ----------
-    processes : Processes or None
-        None if none has begun.
-    routers : tuple of ProcessId
-        Members of the ordering group, if no process here knows better.
-    places : iterable of Place
-        Where everybody listens.
-    request_bytes : int
-        How long one request of a client may be.
+    `routers` is the router group to report if no local process knows it. `request_bytes` is the size limit
+    for client requests.
     """
     hosts: list[Hosts] = []
     config, problem = b"", None

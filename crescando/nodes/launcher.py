@@ -1,10 +1,11 @@
-"""The reference launcher: every process of a cluster file as a node on this host.
+"""The launcher behind ``crescando up``: run and restart every node of a cluster file on this host.
 
-Rules of the file: a cluster that runs has a folder of its own, locked by its
-launcher for as long as it lives (`runs`). Every child leads a process group, so
-that nothing it started outlives it, and ends by itself when its launcher is gone.
-Nothing is left behind: no process, no port, no file. Once the cluster is ready, a
-disk that is full and a terminal that is gone are no reason to end it: it needs neither.
+Invariants:
+
+- The launcher holds the lock on the cluster's run directory (`run_directory`) for as long as it runs.
+- Each child leads its own process group, which is killed with it, and exits by itself if the launcher dies.
+- Stopping leaves no process, port or run directory behind.
+- Once the cluster is ready, a failure to write to the disk or the terminal does not stop it.
 """
 
 from __future__ import annotations
@@ -35,13 +36,12 @@ from crescando.runtime.children import python_command
 from crescando.warming import compiling
 
 RESTART_S = 1.0
-"""The pause before a node is started again; doubled each time that it does not live for long."""
+"""Delay before a restart; it doubles whenever a node fails within `STABLE_S` of starting."""
 
 RESTART_S_MAX = 60.0
 LIVES_LONG_S = 30.0
 
 LOGS_S = 10.0
-"""How often logs are looked at."""
 
 _LOG_LINES = 12
 
@@ -50,7 +50,7 @@ Tell = Callable[[str], object]
 
 @dataclass
 class _Child:
-    """A node that was started."""
+    """A started node."""
 
     seat: Seat
     incarnation: int
@@ -63,24 +63,23 @@ class _Child:
 
 @dataclass
 class _Again:
-    """When a node is to be started again."""
+    """When to restart a node, and the delay to use after its next failure."""
 
     at_s: float
     pause_s: float = RESTART_S
 
 
 class Launcher:
-    """Starts, watches and ends the nodes of one cluster.
+    """Starts, monitors and stops the nodes of one cluster.
 
     Parameters
     ----------
-    file : ClusterFile
-    tell : callable
-        Takes one line at a time about what happens.
-    folder : Path, optional
-        Where the record of the run is kept.
+    report : callable
+        Receives progress messages, one line at a time.
+    folder : Path
+        The parent of the run directory.
     module : str
-        What runs a node, as ``python -m`` takes it; another one may look at the node, or ready its host.
+        The module that runs a node with ``python -m``; a wrapper can instrument the node or prepare its host.
     """
 
     def __init__(
@@ -106,14 +105,10 @@ class Launcher:
 
     @contextmanager
     def running(self) -> Iterator[None]:
-        """Hold the cluster's folder and start its nodes; end them, and remove it, in the end.
+        """Lock the run directory and start the nodes; on exit, stop them and remove the directory.
 
-        Raises
-        ------
-        SpecError
-            If the cluster runs already, or a port is taken.
-        CrescandoError
-            If a node cannot begin: the text ends with what it said last.
+        Raises `SpecError` if the cluster is already running or a port is in use, and `CrescandoError` if a
+        node cannot be spawned.
         """
         with take(self.folder, self.file.name):
             before = {number: signal.signal(number, self._stop) for number in _ending()}
@@ -121,7 +116,7 @@ class Launcher:
                 self._start()
                 yield
             finally:
-                # A second Ctrl-C must not leave half of them behind.
+                # A second Ctrl-C must not interrupt the cleanup.
                 for number in before:
                     signal.signal(number, signal.SIG_IGN)
                 self._end()
@@ -131,11 +126,11 @@ class Launcher:
     def _stop(self, *_: object) -> None:
         self._is_told = True
 
-    # The beginning.
+    # Startup.
 
     def _start(self) -> None:
         try:
-            # From here on `down` finds it.
+            # Written first, so that `crescando down` can find a launcher that is still starting.
             self._write_record()
             _check_ports(self.file)
             certificates = {seat.node: certificate_for(self.file, seat) for seat in self.file.remaining}
@@ -147,11 +142,11 @@ class Launcher:
             raise CrescandoError(f"the cluster {self.file.name!r} cannot be started: {error}") from error
 
     def _warm(self) -> None:
-        """Have the kernels compiled once, if they are not; nobody waits for it."""
+        """Compile the scan kernels in the background, if necessary."""
         command = compiling() if Components.of(self.file.spec).uses_kernels else None
         if command is not None:
             self._say("compiling the kernels in the background; scans are slower until this finishes")
-            self._compiler = subprocess.Popen(  # Our own module.
+            self._compiler = subprocess.Popen(
                 command,
                 stdin=subprocess.DEVNULL,
                 stdout=subprocess.DEVNULL,
@@ -175,14 +170,9 @@ class Launcher:
         self._incarnations[seat.node] = incarnation
 
     def wait_ready(self, timeout_s: float = READY_S) -> bool:
-        """Wait until every node takes part in the cluster; False if somebody ended it before.
+        """Wait until every node is ready; return False if a stop signal arrives first.
 
-        Raises
-        ------
-        CrescandoError
-            If one cannot.
-        DeadlineError
-            If it takes longer.
+        Raises `CrescandoError` if a node fails, and `DeadlineError` on timeout.
         """
         deadline_s = time.monotonic() + timeout_s
         while not self._is_told:
@@ -199,10 +189,10 @@ class Launcher:
                 raise DeadlineError(f"not ready after {timeout_s:.0f} s: {', '.join(missing)}")
         return False
 
-    # While it runs.
+    # Monitoring.
 
     def watch(self, until: Callable[[], bool] = lambda: False) -> None:
-        """Look after the nodes until somebody ends the cluster (SIGTERM, Ctrl-C)."""
+        """Restart nodes that exit, until a stop signal arrives or `until` returns True."""
         while not self._is_told and not until():
             self._look(LOOK_S)
             if self._reap() | self._start_again():
@@ -215,18 +205,18 @@ class Launcher:
                 cut_logs(self.folder)
 
     def _say(self, line: str) -> None:
-        # Whoever reads it may have left, and a log's disk may be full.
+        # The output may be a closed pipe or a file on a full disk.
         with suppress(OSError):
             self._tell(line)
 
     def _look(self, limit_s: float) -> None:
-        """Take what the nodes say."""
+        """Read the status lines that the nodes have printed."""
         for key, _ in self._selector.select(limit_s):
             stream: Any = key.fileobj
             child = self._children[key.data]
             data = stream.read()
             if data is None:
-                # Nothing yet, after all.
+                # Spurious wake-up.
                 continue
             if not data:
                 self._selector.unregister(stream)
@@ -239,7 +229,7 @@ class Launcher:
         try:
             said = msgspec.json.decode(line, type=dict[str, str])
         except msgspec.MsgspecError:
-            # Some library's, and no reason to end a cluster.
+            # Stray output, such as a library's, is no reason to stop the cluster.
             self._say(f"{child.seat.node} output: {line.decode(errors='replace')}")
             return
         if "ready" in said:
@@ -248,7 +238,7 @@ class Launcher:
         child.fault = said.get("failed", "")
 
     def _reap(self) -> bool:
-        """Note who has ended; says whether anybody has."""
+        """Clean up exited nodes and schedule their restarts; return whether there were any."""
         ended = [child for child in self._children.values() if child.process.poll() is not None]
         for child in ended:
             node = child.seat.node
@@ -256,7 +246,7 @@ class Launcher:
             self._forget(child)
             del self._children[node]
             self._say(f"{node} exited: {self._last_words(child)}")
-            # Whoever was asked to leave is not wanted any more.
+            # A node that an administrator removed is not restarted.
             if self.file.restart and not child.fault.startswith(LEFT):
                 again = self._again.setdefault(node, _Again(0.0))
                 now_s = time.monotonic()
@@ -266,7 +256,7 @@ class Launcher:
         return bool(ended)
 
     def _start_again(self) -> bool:
-        """Start whose pause is over; says whether anybody was."""
+        """Restart the nodes whose delay has passed; return whether any started."""
         n_before = len(self._children)
         for node, again in self._again.items():
             if node not in self._children and time.monotonic() >= again.at_s:
@@ -302,12 +292,12 @@ class Launcher:
         )
         write_record(self.folder, record)
 
-    # The end.
+    # Shutdown.
 
     def _end(self) -> None:
         # Supervisors go first, so that they do not report the others as failed.
         for child in sorted(self._children.values(), key=lambda child: child.seat.role != "super"):
-            # The end of its input distinguishes this from the stop of one node, which hands rows over.
+            # Closing stdin signals a cluster-wide stop; SIGTERM alone would make the node hand over its rows.
             assert child.process.stdin is not None
             child.process.stdin.close()
             with suppress(ProcessLookupError):
@@ -324,7 +314,7 @@ class Launcher:
         remove(self.folder)
 
     def _forget(self, child: _Child) -> None:
-        """End what is left of a child's process group, and the pipes to it."""
+        """Kill what remains of a child's process group and close its pipes."""
         _end_group(child.process)
         for stream in (child.process.stdin, child.process.stdout):
             if stream is not None:
@@ -341,20 +331,20 @@ def launcher_command(file: ClusterFile, timeout_s: float) -> list[str]:
 
 
 def _ending() -> tuple[int, ...]:
-    """Give the signals that end a cluster; not the end of a terminal that it is to outlive (nohup)."""
+    """Return the signals that stop the cluster; SIGHUP is omitted under nohup."""
     outlives = signal.getsignal(signal.SIGHUP) == signal.SIG_IGN
     return (signal.SIGTERM, signal.SIGINT) if outlives else (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
 
 def _end_group(process: subprocess.Popen[bytes]) -> None:
-    """Kill a child and whatever it started; it leads a group that bears its own number."""
+    """Kill a child's process group, whose ID is the child's PID."""
     with suppress(ProcessLookupError, PermissionError):
         os.killpg(process.pid, signal.SIGKILL)
     process.wait()
 
 
 def _check_ports(file: ClusterFile) -> None:
-    """See that every port is free, before anything is started."""
+    """Raise `SpecError` if a node's port is in use."""
     if not Components.of(file.spec).uses_tcp:
         return
     for seat in file.remaining:

@@ -1,4 +1,4 @@
-"""A node from its beginning to its end, in the main thread of a process: signals, and an exit status."""
+"""Run a node in the main thread: signal handling, readiness reporting and the exit status."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ from crescando.transport.credentials import FileCredentials
 _log = logging.getLogger(__name__)
 
 ENDED, FAILED, STOPPED = 0, 2, 3
-"""Exit statuses: somebody ended the node; it could not begin; its process stopped by itself."""
+"""Exit statuses: stopped on request, failed to start, stopped by itself."""
 
 LOST = 4
 """Exit status of a node that stopped with the last copy of some rows."""
@@ -33,7 +33,7 @@ READY_S = 120.0
 """How long a node may take to reach the routers, which may wait for nodes on other hosts."""
 
 END_S = 10.0
-"""How long a node may take to end before it is killed, or kills itself."""
+"""How long a node may take to stop before it is killed or kills itself."""
 
 LOOK_S = 0.05
 
@@ -46,20 +46,7 @@ def make_node(
     certificate: Path | str | None = None,
     compiles: bool = True,
 ) -> Node:
-    """Make the node of one process of a cluster file.
-
-    Parameters
-    ----------
-    file : ClusterFile
-    name : str
-        The process's.
-    incarnation : int
-        Which life of it.
-    certificate : path, optional
-        Its file, if not the one in the cluster file's folder.
-    compiles : bool
-        See `Node`.
-    """
+    """Create the named node. `certificate` overrides the file in the cluster's certificate directory."""
     seat = file.seat(name)
     path = certificate_for(file, seat) if certificate is None else certificate
     return Node(file, seat, FileCredentials(path), incarnation=incarnation, compiles=compiles)
@@ -73,26 +60,21 @@ def run_node(
     parent: threading.Event | None = None,
     ready_s: float = READY_S,
 ) -> int:
-    """Run a node until it is signalled or stops by itself.
+    """Run a node until it is signalled or stops by itself, and return its exit status.
 
-    The first SIGTERM or SIGINT hands over any last copy before stopping; a second one stops at once.
+    The first SIGTERM or SIGINT hands over any last replica before stopping; a second one stops at once.
+    Removal by an administrator also yields `EXIT_OK`.
 
     Parameters
     ----------
-    node : Node
     ready : callable
         Called once, when it is safe to stop another node.
     failed : callable
-        Called with the reason, if it cannot start, stops by itself or loses rows.
+        Called with the reason, if the node cannot start, stops by itself or loses rows.
     parent : threading.Event, optional
         Set when the whole cluster stops; nothing is handed over then.
     ready_s : float
-        How long it may take to reach the routers. Copying rows afterwards has no time limit.
-
-    Returns
-    -------
-    int
-        `ENDED`, also if an administrator removed it from the cluster; `FAILED`, `STOPPED` or `LOST`.
+        How long the node may take to reach the routers. Copying rows afterwards has no time limit.
     """
     signals: list[int] = []
 
@@ -122,7 +104,7 @@ def run_node(
         failed(str(error))
         return FAILED
     finally:
-        # Read before the end, which is a reason too.
+        # Read it first, because stopping sets a reason too.
         reason = node.reason
         node.stop()
     if obstacle and not is_cluster_stopping():
@@ -134,7 +116,7 @@ def run_node(
     if is_over():
         return ENDED
     failed(reason)
-    # Whoever starts nodes again is not to start this one.
+    # A service manager must not restart a node that was removed from the cluster.
     return ENDED if reason.startswith(LEFT) else STOPPED
 
 

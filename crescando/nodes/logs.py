@@ -1,4 +1,4 @@
-"""The nodes' logs: they end up in files of bounded length."""
+"""Bound and read the log files that the launcher keeps for its nodes."""
 
 from __future__ import annotations
 
@@ -7,19 +7,15 @@ from contextlib import suppress
 from pathlib import Path
 
 BYTES_MAX = 16 << 20
-"""What one log may hold."""
 
 KEPT_BYTES = BYTES_MAX // 4
-"""What is kept of a longer one: its end."""
+"""The length of the tail that remains when a log exceeds `BYTES_MAX`."""
 
 _TAIL_BYTES = 1 << 16
 
 
 def cut_logs(folder: Path) -> None:
-    """Drop the older part of each log in a folder that has become too long.
-
-    Whoever writes them must do so at the end, wherever that is (O_APPEND).
-    """
+    """Truncate oversized logs to their tails, in place. Writers must use O_APPEND."""
     for path in folder.glob("*.log"):
         with suppress(OSError):
             if path.stat().st_size > BYTES_MAX:
@@ -29,7 +25,7 @@ def cut_logs(folder: Path) -> None:
 def _keep_end(path: Path) -> None:
     with path.open("r+b") as log:
         log.seek(-KEPT_BYTES, os.SEEK_END)
-        # Not in the middle of a line.
+        # Skip the partial line.
         log.readline()
         end = log.read()
         log.seek(0)
@@ -38,7 +34,7 @@ def _keep_end(path: Path) -> None:
 
 
 def last_lines(path: Path, n: int) -> list[str]:
-    """Give the last lines of a log; none if there is no such file."""
+    """Return up to `n` last lines of a log; none if it is unreadable."""
     try:
         with path.open("rb") as log:
             log.seek(max(0, path.stat().st_size - _TAIL_BYTES))

@@ -1,10 +1,11 @@
-"""A node: one operating-system process that runs one process of a cluster.
+"""A node: an operating-system process that hosts one router, storage process or supervisor.
 
-Rules of the file: a node listens before its process begins, and answers for it
-from then on (`protocol.discovery`). A first life begins with the cluster; a later
-one asks the routers who they are by now, and joins. The first routers begin when
-all of them listen, and supers when everybody whom they are to look after has been
-there once: who is only about to start must not be taken for dead.
+Invariants:
+
+- The node listens and answers discovery requests (`protocol.discovery`) before its process starts.
+- Incarnation 1 founds the cluster. A later incarnation fetches the current router group and joins.
+- Founding routers wait for each other, and founding supervisors for the processes they monitor, so that a
+  process that is still starting is not declared failed.
 """
 
 from __future__ import annotations
@@ -50,41 +51,36 @@ from crescando.warming import warm_kernels
 logger = logging.getLogger(__name__)
 
 LOOK_S = 0.02
-"""How often a node that starts looks how far it is."""
+"""Interval between checks of local state."""
 
 ASK_S = 0.1
-"""How often it asks others whether they are there."""
+"""Interval between requests to nodes that have not responded."""
 
 PATIENCE_S = 20.0
-"""After so long a wait for others the log names them."""
+"""A longer wait for other nodes is logged."""
 
 LISTEN_S = 10.0
 
 FOUNDING_S = 30.0
-"""How long the first routers wait for each other; a majority of them begins then."""
+"""How long a founding router waits for the others before starting without them."""
 
 
 class Node:
-    """One process of a cluster file, as an operating-system process of its own.
+    """Runs the process of one cluster-file entry, with its event loop, transport and HTTP endpoints.
 
     Parameters
     ----------
-    file : ClusterFile
-    seat : Seat
-        The process.
     credentials : Credentials
-        Their certificate must name the process, and ``node/<its name>``.
+        The certificate must name both the process and ``node/<name>``.
     incarnation : int
-        1 for a process with which the cluster begins; higher than any before for
-        one that comes later, or again.
+        1 for a founding member; otherwise higher than any earlier one.
     compiles : bool
-        Whether this process may have the kernels compiled, if nobody has.
+        Whether this node may start compiling the scan kernels if they are not cached.
 
     Attributes
     ----------
-    me : ProcessId
     ended : threading.Event
-        Set when the process has stopped by itself; `reason` says why.
+        Set when the process has stopped by itself; see `reason`.
     """
 
     def __init__(
@@ -146,16 +142,10 @@ class Node:
             self._loop.loop, self._locate, self.file.name, credentials, limits=self.file.network
         )
 
-    # The life of a node.
+    # Starting and stopping.
 
     def start(self) -> None:
-        """Listen, and start the process in the background.
-
-        Raises
-        ------
-        SpecError
-            If somebody else listens there.
-        """
+        """Listen, and start the process in the background; raises `SpecError` if the address is unusable."""
         listening = self._run(self._listen())
         try:
             listening.result(LISTEN_S)
@@ -174,7 +164,7 @@ class Node:
         self._asking.start()
 
     async def _begin(self, start: Start | None = None) -> None:
-        """Start the process when it may."""
+        """Recover from disk or wait for other nodes as needed, then run the process."""
         self._begins = asyncio.current_task()
         start = start or Start(self.me, self._assembly)
         if self.me.role == "storage" and self._components.uses_kernels:
@@ -191,7 +181,7 @@ class Node:
         self._host(routers, start)
 
     async def _halt(self) -> tuple[Storage, Engine] | None:
-        """Stop the process, but not the node; return a storage process with its rows."""
+        """Stop the process, but not the node, for a recovery; return its core and engine if it holds rows."""
         self._beginning = Future()
         if self._begins is not None:
             self._begins.cancel()
@@ -215,10 +205,12 @@ class Node:
         return self._components.make_engine(self._team, self.me.node, durable=self._startup is not None)
 
     def _restart(self, reason: str) -> None:
+        """Make the node exit, so that the launcher or service manager restarts it."""
         self._restart_reason = reason
         self.ended.set()
 
     def _host(self, routers: tuple[ProcessId, ...], start: Start) -> None:
+        """Build the core for this node's role and run it."""
         assembly = self._assembly
         core: ProcessCore
         engine = None
@@ -240,16 +232,10 @@ class Node:
         self._processes = processes
 
     def wait_ready(self, timeout_s: float, is_over: Callable[[], bool] = lambda: False) -> bool:
-        """Wait until the process has reached the routers; return False if `is_over` ends the wait.
+        """Wait until the process has reached the routers; return False if `is_cancelled` ends the wait.
 
-        It may still be empty then; `readiness` reports when another node can be stopped.
-
-        Raises
-        ------
-        CrescandoError
-            If it stopped, or could not begin.
-        DeadlineError
-            If it takes longer.
+        It may still be empty then; `readiness` reports when another node can be stopped. Raises
+        `CrescandoError` if the process stops or cannot start, and `DeadlineError` on timeout.
         """
         deadline_s = time.monotonic() + timeout_s
         while time.monotonic() < deadline_s and not self.ended.is_set():
@@ -321,16 +307,16 @@ class Node:
 
     @property
     def reason(self) -> str:
-        """Why the process has stopped; empty while it runs or has not begun."""
+        """Why the process has stopped; empty while it runs or has not started."""
         return self._restart_reason or (self._processes[self.me].reason if self._processes else "")
 
     def stop(self, timeout_s: float = 5.0) -> None:
-        """End the process, the port and every thread."""
+        """Stop the process, close the ports and join all threads."""
 
         async def end() -> None:
             self._beginning.cancel()
             if self._begins is not None:
-                # It may wait for others, which have nothing to tell it any more.
+                # It may still be waiting for other nodes.
                 self._begins.cancel()
                 await asyncio.wait([self._begins])
             if self._processes is not None:
@@ -339,7 +325,7 @@ class Node:
             self._transport.close()
 
         if self._startup is not None and self._processes is not None:
-            # The other nodes may be stopping too, and trimming needs them.
+            # The other nodes may be stopping too, and trimming the log needs them.
             self._processes.checkpoint(timeout_s, trims=False)
         self._monitor.stop()
         self._run(end()).result(timeout_s)
@@ -351,14 +337,15 @@ class Node:
         if self._startup is not None:
             self._startup.close()
 
-    # What others are asked.
+    # Waiting for other nodes.
 
     async def _present_routers(self) -> tuple[ProcessId, ...]:
-        """Find a router that runs, and give the members as it knows them."""
+        """Wait for a router that is ready, and return the router group that it reports."""
         others = [s.process for s in self.file.seats if s.role == "router" and s.node != self.me.node]
         if self._startup is not None:
             absent = self._startup.absent
-            others.sort(key=lambda other: other.node in absent)  # Asking a lost host takes a whole timeout.
+            # A request to a lost host takes a whole timeout, so try those last.
+            others.sort(key=lambda other: other.node in absent)
         patience = _Patience(f"{self.me} is waiting for a router in order to join the cluster")
         while True:
             for other in others:
@@ -369,7 +356,7 @@ class Node:
             await asyncio.sleep(ASK_S)
 
     async def _routers_are_there(self) -> None:
-        """Begin together: who starts last must not have been removed for its silence by then."""
+        """Wait for the other founding routers, which could otherwise be removed before they start."""
         await self._have_been_there(
             [seat for seat in self.file.seats if seat.is_founding and seat.role == "router"],
             f"{self.me} is waiting for the other founding routers",
@@ -385,7 +372,7 @@ class Node:
         )
 
     async def _have_been_there(self, seats: list[Seat], what: str, limit_s: float = math.inf) -> None:
-        """Wait until the nodes of seats have answered once; storage processes, until they have begun."""
+        """Wait until each node has responded once and, if it is a storage node, has started its process."""
         missing = [seat for seat in seats if seat.node != self.me.node]
         patience = _Patience(what)
         end_s = time.monotonic() + limit_s
@@ -408,7 +395,7 @@ class Node:
         found = self._book.locate(process)
         stamp = _stamp_of(self.file)
         if found is None and stamp != self._stamp:
-            # Somebody has written a new process into the file.
+            # The cluster file has changed and may list the process now.
             self._stamp = stamp
             try:
                 self._book.learn(places_of(read_cluster_file(self.file.path).seats))
@@ -420,7 +407,7 @@ class Node:
     def _run(self, coroutine: Any) -> Future[None]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop.loop)
 
-    # What it says of itself; in the loop's thread.
+    # Discovery requests; these run in the loop's thread.
 
     def _change_routers(self, wish: ChangeRouters) -> str:
         if self._processes is None:
@@ -430,7 +417,7 @@ class Node:
         return self._processes.change_routers(add=wish.add, remove=wish.remove)
 
     def describe(self) -> Described:
-        """Give what this node says to whoever asks."""
+        """Return this node's reply to a `Describe` request."""
         routers = self._assembly.names.routers if self.me.incarnation == 1 else ()
         request_bytes = self.file.network.request_bytes
         described = describe_processes(self._processes, routers, self._book.places(), request_bytes)
@@ -445,7 +432,7 @@ class Node:
 
 
 class _Patience:
-    """Tells the log, once, that a wait is a long one."""
+    """Logs one warning when a wait exceeds `SLOW_WAIT_S`."""
 
     def __init__(self, what: str) -> None:
         self._what = what

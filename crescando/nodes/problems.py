@@ -112,7 +112,7 @@ class Diagnosis:
             # The plug-in's quorums need not be majorities of all routers.
             yield from (Problem("consensus", *each) for each in sorted(reported))
             return
-        # Routers know their group best, and the one that has learned the most knows the latest.
+        # Prefer a router's view of the group, and among routers the one with the highest log position.
         views = [
             (bool(reply.config), max((host.position for host in reply.hosts), default=-2), reply.routers)
             for reply in self._replies.values()

@@ -1,7 +1,8 @@
-"""Revive a cluster without a data directory that has lost its router majority.
+"""Coordinate ``crescando recover --from-storages`` from the administrator's host.
 
-Every node of the old cluster is stopped before any node of the new one starts, so the two never serve at
-the same time. `crescando.nodes.rescue` performs the steps on each node.
+It revives a cluster without a data directory that has lost its router majority, from the rows that the
+storage nodes hold in memory. Every node of the old cluster is stopped before any node of the new one starts,
+so the two never serve at the same time. `participant` performs the steps on each node.
 """
 
 from __future__ import annotations
@@ -78,6 +79,8 @@ def _named(arc: KeyRange) -> str:
 
 
 class _Coordinator:
+    """Drives one recovery attempt: freeze all nodes, choose the newest state, restore, start."""
+
     def __init__(self, file: ClusterFile, asking: Asking) -> None:
         self._file, self._asking = file, asking
         self._attempt = os.urandom(16).hex()

@@ -1,10 +1,10 @@
-"""A node's part in ``crescando recover --from-storages``; `crescando.nodes.recover` drives it.
+"""A node's part in ``crescando recover --from-storages``, driven by `coordinator`.
 
 1. `FREEZE` stops the node's process. A storage node keeps its rows as a checkpoint in memory.
 2. `RESTORE` builds the node's share of the new ring from those checkpoints.
 3. `START` runs the new process and releases the checkpoint.
 
-Every step can be repeated, so an interrupted recovery loses nothing.
+`QUERY` only reports the last step. Every step can be repeated, so an interrupted recovery loses nothing.
 """
 
 from __future__ import annotations
@@ -37,7 +37,7 @@ _log = logging.getLogger(__name__)
 
 
 class Holding(msgspec.Struct, frozen=True):
-    """What a frozen storage node holds; `arcs` has the row count and digest of each range that it owns."""
+    """What a frozen storage node holds, with the row count and digest of each key range that it owns."""
 
     name: str
     position: int
@@ -58,7 +58,7 @@ class Plan(msgspec.Struct, frozen=True):
 class Rescue:
     """Performs the steps of a recovery on one node, in its event loop.
 
-    `halt` stops the process and returns it with its engine if it holds rows; `begin` starts the next one.
+    `halt` stops the process and returns it with its engine if it holds rows; `launch` starts the next one.
     """
 
     def __init__(

@@ -1,8 +1,10 @@
-"""A run of a cluster on this host: its folder, the lock on that, and the record in it.
+"""The run directory of a cluster that a launcher runs on this host: its lock file and run record.
 
-Rules of the file: the folder belongs to whoever holds its lock, which ends with
-that process however it ends; a record is true only while the lock is held. Whoever
-only looks shares the lock with others who look, so that nobody takes them for a launcher.
+Invariants:
+
+- The launcher holds an exclusive `flock`, which the kernel releases however the launcher exits.
+- The run record is valid only while that lock is held.
+- Other commands test the lock in shared mode, so that they do not mistake each other for a launcher.
 """
 
 from __future__ import annotations
@@ -22,32 +24,31 @@ from crescando.errors import DeadlineError, SpecError
 from crescando.nodes.lifecycle import END_S
 
 FOLDER = Path(".crescando")
-"""Where clusters that run keep their records, in the folder in which they were started."""
+"""The parent of all run directories, relative to the directory in which a cluster was started."""
 
 LOOK_S = 0.05
 
 TAKE_S = 0.3
-"""How long a folder is tried to be taken: whoever looks at it holds its lock for a moment."""
+"""How long to retry the lock, which `is_locked` in another process may hold briefly."""
 
 _LOCK, _RECORD = "lock", "run.json"
 
 
 class Running(msgspec.Struct, frozen=True):
-    """The record of a cluster that runs.
+    """The contents of ``run.json``.
 
     Attributes
     ----------
-    name : str
     file : str
-        The cluster file, absolute.
+        The absolute path of the cluster file.
     folder : str
-        Where paths in it are relative to.
+        The launcher's working directory, to which the paths in that file are relative.
     pid : int
-        The launcher.
+        The launcher's PID.
     nodes : dict
-        The process id of each node that runs.
+        The PID of each running node.
     is_ready : bool
-        Whether every node has taken part.
+        Whether startup is complete.
     """
 
     name: str
@@ -58,17 +59,11 @@ class Running(msgspec.Struct, frozen=True):
     is_ready: bool = False
 
 
-# For its launcher.
+# For the launcher.
 
 
 def make_folder(folder: Path, name: str) -> Path:
-    """Make the folder of a cluster that is to run here, for its launcher.
-
-    Raises
-    ------
-    SpecError
-        If the cluster runs already, or the folder cannot be written.
-    """
+    """Create a run directory; raise `SpecError` if the cluster is running or the path is not writable."""
     if is_held(folder / name):
         raise _runs_already(name)
     try:
@@ -79,12 +74,9 @@ def make_folder(folder: Path, name: str) -> Path:
 
 
 def take(folder: Path, name: str) -> IO[str]:
-    """Hold a cluster's folder until the file that this gives is closed.
+    """Lock a run directory until the returned file is closed.
 
-    Raises
-    ------
-    SpecError
-        If a launcher that lives holds it, or it cannot be written.
+    Raises `SpecError` if another launcher holds it or it is not writable.
     """
     end_s = time.monotonic() + TAKE_S
     try:
@@ -92,7 +84,7 @@ def take(folder: Path, name: str) -> IO[str]:
             folder.mkdir(parents=True, exist_ok=True)
             lock = (folder / _LOCK).open("w")
             if _try_lock(lock, fcntl.LOCK_EX) and _is_there(lock, folder / _LOCK):
-                # Of a launcher that was killed; it was true while that lived.
+                # Remove the stale record of a launcher that was killed.
                 (folder / _RECORD).unlink(missing_ok=True)
                 return lock
             lock.close()
@@ -114,13 +106,7 @@ def _not_writable(folder: Path, error: OSError) -> SpecError:
 
 
 def write_record(folder: Path, record: Running) -> None:
-    """Say what runs; all of it or nothing.
-
-    Raises
-    ------
-    SpecError
-        If the folder cannot be written.
-    """
+    """Replace the run record atomically, or raise `SpecError`."""
     draft = folder / f"{_RECORD}.new"
     try:
         draft.write_bytes(msgspec.json.encode(record))
@@ -130,24 +116,17 @@ def write_record(folder: Path, record: Running) -> None:
 
 
 def remove(folder: Path) -> None:
-    """Take a run's folder away."""
     shutil.rmtree(folder, ignore_errors=True)
-    # Others may run beside it.
+    # This fails if another cluster has a run directory there.
     with suppress(OSError):
         folder.parent.rmdir()
 
 
-# For everybody else.
+# For other commands.
 
 
 def find_running(name: str | None = None, *, folder: Path = FOLDER) -> Running | None:
-    """Give the record of the cluster that runs here, if one does.
-
-    Raises
-    ------
-    SpecError
-        If several do, and no name says which.
-    """
+    """Return the record of the running cluster, if any; raise `SpecError` if several match."""
     found = []
     for record in sorted(folder.glob(f"*/{_RECORD}")):
         with suppress(OSError, msgspec.MsgspecError):
@@ -161,14 +140,8 @@ def find_running(name: str | None = None, *, folder: Path = FOLDER) -> Running |
 
 
 def end_running(running: Running, timeout_s: float = 3 * END_S, *, folder: Path = FOLDER) -> None:
-    """End a cluster that runs here, and wait until nothing of it is left.
-
-    Raises
-    ------
-    DeadlineError
-        If it takes longer.
-    """
-    # The lock is held, so the number is its launcher's.
+    """Signal a cluster's launcher and wait until it exits, or raise `DeadlineError`."""
+    # The lock was held when the record was read, so the PID is the launcher's.
     with suppress(ProcessLookupError):
         os.kill(running.pid, signal.SIGTERM)
     deadline_s = time.monotonic() + timeout_s
@@ -179,13 +152,13 @@ def end_running(running: Running, timeout_s: float = 3 * END_S, *, folder: Path 
                 "nodes will stop automatically"
             )
         time.sleep(LOOK_S)
-    # Nothing is left but the end of its interpreter.
+    # The launcher releases the lock shortly before its interpreter exits.
     while is_alive(running.pid) and time.monotonic() < deadline_s:
         time.sleep(LOOK_S)
 
 
 def is_held(folder: Path) -> bool:
-    """Say whether a launcher that lives holds a cluster's folder."""
+    """Return whether a live launcher holds a run directory."""
     try:
         with (folder / _LOCK).open() as lock:
             return not _try_lock(lock, fcntl.LOCK_SH)
@@ -194,14 +167,14 @@ def is_held(folder: Path) -> bool:
 
 
 def is_alive(pid: int) -> bool:
-    """Say whether a process runs; one that has ended, and nobody has asked how, does not."""
+    """Return whether a process exists and is not a zombie."""
     try:
         os.kill(pid, 0)
         return Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[0] != "Z"
     except ProcessLookupError:
         return False
     except OSError:
-        # Not everywhere is there a /proc.
+        # Not every system has /proc.
         return True
 
 
@@ -214,7 +187,7 @@ def _try_lock(lock: IO[str], kind: int) -> bool:
 
 
 def _is_there(lock: IO[str], path: Path) -> bool:
-    """Say whether a file is still the one of its name: its former holder may have taken it away."""
+    """Return whether the path still names the open file; the previous holder may have deleted it."""
     try:
         return os.path.samestat(os.fstat(lock.fileno()), path.stat())
     except FileNotFoundError:

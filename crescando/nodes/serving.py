@@ -1,8 +1,7 @@
-"""An embedded store as a server: its processes behind one port, over mutual TLS.
+"""The server behind ``store.serve()``: expose an embedded store's processes on one port, over mutual TLS.
 
-Rules of the file: one certificate names all of them, and is issued anew when
-another one comes; one node answers for them, so that clients find them as they
-find any cluster's.
+One certificate names all the processes and is reissued when one is added. A single node answers discovery
+requests for them, so clients connect as they would to any cluster.
 """
 
 from __future__ import annotations
@@ -30,32 +29,22 @@ from crescando.transport.joint import JointTransport
 from crescando.types import ProcessId
 
 NAME = "store"
-"""Of the node that answers for the processes."""
+"""The name of the node that answers discovery requests."""
 
 LISTEN_S = 10.0
 
 
 class Server:
-    """Lets clients outside use the processes of an event loop.
+    """Accepts remote clients for the processes of one event loop.
 
     Parameters
     ----------
-    loop : LoopThread
-    transport : JointTransport
-        Of the processes.
-    processes : Processes
     routers : callable
-        Gives the members of the ordering group, in the loop's thread.
+        Returns the router group; called in the loop's thread.
     tls : path
-        A file that names every process and ``node/store``; or the folder of an
-        authority, which then issues one.
+        A certificate file that names every process and ``node/store``, or a CA directory that issues one.
     components : Components, optional
         The store's plug-ins; the built-in ones by default.
-
-    Attributes
-    ----------
-    cluster : str
-        The name in the certificate.
     """
 
     def __init__(
@@ -81,14 +70,10 @@ class Server:
         self._pump: Pump | None = None
 
     def start(self, address: str) -> str:
-        """Listen, and give the URL at which clients find the store.
+        """Listen, and return the store's URL.
 
-        Raises
-        ------
-        SpecError
-            If that cannot be listened at.
-        CredentialsError
-            If the certificate does not name every process.
+        Raises `SpecError` if the address is unusable, and `CredentialsError` if the certificate omits a
+        process.
         """
         host, port = parse_address(address, "the listen address", may_be_free=True)
 
@@ -116,7 +101,7 @@ class Server:
         return f"crescando://{self._address[0]}:{self._address[1]}"
 
     def stop(self) -> None:
-        """Listen no more, and end every session with the outside; in the loop's thread."""
+        """Stop listening and close all remote connections; call it in the loop's thread."""
         self._near.part()
         if self._pump is not None:
             self._pump.stop()
@@ -124,7 +109,7 @@ class Server:
             self._far.close()
 
     def _decoder_for(self, sender: ProcessId, receiver: ProcessId, denial: str) -> wire.Decode | None:
-        """Have nobody outside taken for a client inside, which has a name and no certificate."""
+        """Refuse a remote peer that claims the name of a local process, such as a client."""
         return None if self._near.is_inside(sender) else self._decoder(sender, receiver, denial)
 
     def _change_routers(self, wish: ChangeRouters) -> str:
@@ -135,11 +120,10 @@ class Server:
     def _describe(self) -> Described:
         known = {(process.role, process.node) for process in self._processes}
         places = [Place(role, node, *self._address) for role, node in sorted(known | {(NODE, NAME)})]
-        limits = getattr(self._far, "limits", SocketLimits())  # A plug-in was given the defaults.
+        # A transport plug-in was given the default limits.
+        limits = getattr(self._far, "limits", SocketLimits())
         described = describe_processes(self._processes, self._routers(), places, limits.request_bytes)
         return replace(described, plugins=self._components.plugins)
-
-    # The certificate.
 
     def _credentials_for(self, processes: Iterable[ProcessId]) -> FileCredentials:
         if not self._tls.is_dir():
@@ -155,7 +139,7 @@ class Server:
         return Authority(self._tls).ensure(f"{NODE}/{NAME}", *names)
 
     def _admit(self, process: ProcessId) -> None:
-        """Have the certificate name a process that comes later, if the authority is here."""
+        """Reissue the certificate to include a new process, if the CA is on this host."""
         if self._credentials.certificate.fault_of(self.cluster, process) and self._tls.is_dir():
             self._issue((*self._processes, process))
             self._credentials.refresh()

@@ -53,7 +53,7 @@ _log = logging.getLogger(__name__)
 
 @dataclass(slots=True)
 class Start:
-    """What a node runs. Incarnation 1 begins the generation; any other joins it."""
+    """What a node runs after startup. Incarnation 1 begins the generation; any other joins it."""
 
     me: ProcessId
     assembly: Assembly
@@ -97,7 +97,7 @@ class DurableStartup:
         return self._set_aside
 
     def answer(self, peer: ProcessId, question: AskStartup | ReadFile) -> Startup | FileContent:
-        """Answer another node."""
+        """Handle another node's request for this node's startup phase or files."""
         if isinstance(question, AskStartup):
             if question.restart and self._state.phase == RUNNING:
                 self._stop(f"the cluster restarts from disk: {question.restart}")
@@ -111,6 +111,7 @@ class DurableStartup:
         """Wait until this node can join or the cluster has recovered."""
         while True:
             states = await self._poll(asking, self._nodes)
+            # The view identifies this attempt: it changes whenever a participant restarts.
             view = hashlib.sha256(repr(sorted((n, s.token) for n, s in states.items())).encode()).hexdigest()[
                 :32
             ]
@@ -163,6 +164,7 @@ class DurableStartup:
         return states
 
     async def _barrier(self, asking: Asking, phase: int, agreed: dict[str, Startup]) -> dict[str, Startup]:
+        """Enter a phase and wait until all agreed nodes have; raise `PeerLostError` if one restarts."""
         self._state = replace(self._state, phase=phase)
         while True:
             states = await self._poll(asking, agreed)
@@ -275,6 +277,7 @@ class DurableStartup:
         self.absent = self._genesis()[2]
 
     def _genesis(self) -> tuple[State, int, tuple[str, ...]]:
+        """Return the state, log position and absent nodes with which the generation began."""
         return msgspec.msgpack.decode(self._state.genesis, type=tuple[State, int, tuple[str, ...]])
 
     def _assembly(self) -> Assembly:
@@ -295,6 +298,7 @@ class DurableStartup:
         return Start(me, self._assembly(), None, self._directory.journal(me) if self._directory else None)
 
     async def _join(self, asking: Asking, states: dict[str, Startup], *, is_complete: bool) -> Start | None:
+        """Join the running cluster; None if it is not ready, or must first restart from disk."""
         running = [node for node, state in states.items() if state.phase == RUNNING]
         replies = await asyncio.gather(*(asking.ask(node_of(node)) for node in running))
         described = {node: reply for node, reply in zip(running, replies, strict=True) if reply is not None}

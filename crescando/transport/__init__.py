@@ -1,8 +1,9 @@
 """Quasi-reliable FIFO channels between named processes.
 
 Entry point: `base.Transport`; for plug-ins, `network.NetworkContext`.
-Reading order: base, inprocess, network, then sockets with framing, handshake and tls; simulated injects
-faults.
+
+Reading order: base, inprocess, network, then sockets with connection, framing, handshake and tls; simulated
+injects faults.
 """
 
 from crescando.transport.addresses import parse_address

@@ -1,4 +1,4 @@
-"""Where a process listens, as people write it."""
+"""Parsing of ``host:port`` addresses."""
 
 from __future__ import annotations
 
@@ -10,20 +10,21 @@ PORT_MAX = 65_535
 
 
 def parse_address(text: Any, what: str = "an address", *, may_be_free: bool = False) -> tuple[str, int]:
-    """Give host and port of ``host:port``; IPv6 addresses stand in brackets.
+    """Split ``host:port`` into host and port. An IPv6 host is enclosed in brackets.
 
     Parameters
     ----------
     text : str
+        The address.
     what : str
-        Whose it is, for the error.
+        How the error message refers to the address.
     may_be_free : bool
-        Whether port 0 may be given, for any that is free.
+        Whether to accept port 0, which selects any free port.
 
     Raises
     ------
     SpecError
-        If it is none.
+        If the address is invalid.
     """
     host, _, port = text.rpartition(":") if isinstance(text, str) else ("", "", "")
     host = host.removeprefix("[").removesuffix("]")

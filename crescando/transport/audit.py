@@ -1,8 +1,4 @@
-"""Who was turned away, in the log: every one, as long as they are few.
-
-Rules of the file: a flood of strangers is told in numbers, so that it does not
-become a flood of lines; what strangers say is shortened and shown as text.
-"""
+"""Rate-limited logging of refused connections, so that a connection flood cannot flood the log."""
 
 from __future__ import annotations
 
@@ -12,23 +8,13 @@ from collections.abc import Callable
 logger = logging.getLogger(__name__)
 
 LINES_MAX = 20
-"""Lines per period."""
+"""Refusals logged individually per `PERIOD_S`; the rest are only counted."""
 
 PERIOD_S = 10.0
 
 
 class Audit:
-    """Writes down who was turned away.
-
-    Parameters
-    ----------
-    now_s : callable
-
-    Attributes
-    ----------
-    n_refused : int
-        How many were turned away in all.
-    """
+    """Logs refused connections and counts them in `n_refused`."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self.n_refused = 0
@@ -37,7 +23,6 @@ class Audit:
         self._n_lines = 0
 
     def refuse(self, who: str, why: str) -> None:
-        """Write down that somebody was turned away."""
         self.n_refused += 1
         now_s = self._now_s()
         if now_s - self._began_s >= PERIOD_S:

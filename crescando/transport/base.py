@@ -58,11 +58,11 @@ def weight_of(message: Any) -> int:
 
 
 _LARGE: dict[type, tuple[bool, tuple[str, ...]]] = {}
-"""Whether a kind of message states its ``n_bytes``, and its `_large_fields`; there are as many as kinds."""
+"""Cache by message type: whether it has ``n_bytes``, and its `_variable_fields`."""
 
 
 def _large_fields(kind: type[msgspec.Struct]) -> tuple[str, ...]:
-    """Name the fields that hold more than numbers and names: without any, all messages weigh alike."""
+    """Return the fields whose size varies between messages of this type."""
     hints = get_type_hints(kind)
     return tuple(name for name in kind.__struct_fields__ if not _holds_little(hints[name]))
 
@@ -72,13 +72,13 @@ def _holds_little(hint: Any) -> bool:
         return True
     if isinstance(hint, UnionType):
         return all(map(_holds_little, get_args(hint)))
-    # A named tuple's texts are names: of a role, of a node.
+    # Strings in a named tuple are short names, such as a role or a node.
     is_named = isinstance(hint, type) and issubclass(hint, tuple) and hasattr(hint, "_fields")
     return is_named and all(part is str or _holds_little(part) for part in get_type_hints(hint).values())
 
 
 _TEXTS = bytes | str
-"""A union is not made anew for each of very many values."""
+"""Built once, because `_payload_size` runs for every field."""
 
 
 def _weight_of_parts(value: Any) -> int:

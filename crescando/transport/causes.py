@@ -1,10 +1,6 @@
-"""Why there is no session, in words that name the mend.
+"""Translate socket and TLS errors into messages that state the problem and its fix.
 
-TLS tells the side that is refused little, and that late: under TLS 1.3 a
-client learns of it with its first answer. What it does tell is translated here.
-
-Rules of the file: translations only. A cause is *permanent* if trying again
-cannot help until somebody changes a file or a setting.
+TLS reports little to the refused side, and late: a TLS 1.3 client learns of a refusal only on its first read.
 """
 
 from __future__ import annotations
@@ -15,11 +11,11 @@ import ssl
 from typing import NamedTuple
 
 MAGIC_BYTES = b"CRDO"
-"""What every frame begins with."""
+"""The first bytes of every frame."""
 
 
 class Cause(NamedTuple):
-    """Why a connection has ended, or was never made."""
+    """Why a connection failed or closed. `is_permanent`: retrying cannot help until the setup changes."""
 
     text: str
     is_permanent: bool = False
@@ -34,7 +30,7 @@ CLOSED_IN_HANDSHAKE = Cause(
 DISCONNECTS = frozenset(
     {PEER_CLOSED, CLOSED_IN_HANDSHAKE, Cause(os.strerror(errno.ECONNRESET)), Cause(os.strerror(errno.EPIPE))}
 )
-"""The peer went away. Closing a socket with unread data resets the connection."""
+"""Ordinary disconnects. These include resets, which closing a socket with unread data causes."""
 
 _VERIFY = {
     2: "its certificate was not issued by a trusted CA",
@@ -52,7 +48,7 @@ _VERIFY = {
     26: "its certificate may not be used for this side of a connection",
     79: "its certificate's issuer is not a CA",
 }
-"""By OpenSSL's number of the fault; `X509_V_ERR_…`."""
+"""By OpenSSL verification error code (``X509_V_ERR_…``)."""
 
 _ALERTS = {
     "CERTIFICATE_REQUIRED": "the peer requires a certificate and this process presented none",
@@ -69,7 +65,7 @@ _ALERTS = {
     "DECRYPT_ERROR": "this process's key does not match its certificate",
     "NO_APPLICATION_PROTOCOL": "the peer does not use the crescando protocol",
 }
-"""By the alert's name, as OpenSSL has it behind ``ALERT_``."""
+"""By the part of OpenSSL's reason string that follows ``ALERT_``."""
 
 _SPOKEN = {
     b"\x16\x03": "received TLS on a plaintext port; configure certificates on both sides",
@@ -83,19 +79,19 @@ _SPOKEN = {
     b"SSH-": "received SSH instead of the crescando protocol",
     MAGIC_BYTES: "only one side uses TLS; configure certificates on both sides",
 }
-"""By what a stream begins with that is not what was expected."""
+"""By the first bytes of a stream that uses the wrong protocol."""
 
 
 def words_of(error: Exception) -> str:
-    """Give what the system says of a fault, without its number and without Python's own wording."""
+    """Return the operating system's message for an error, without the errno or Python's additions."""
     if isinstance(error, OSError) and error.errno is not None:
-        # Those of looking up names are negative, and no number of the system.
+        # Name resolution errors have negative codes, which `os.strerror` does not know.
         return os.strerror(error.errno) if error.errno > 0 else error.strerror or str(error)
     return str(error)
 
 
 def spoken(first: bytes) -> str:
-    """Say what a stream seems to be that begins so; empty if nobody knows."""
+    """Describe the protocol that a stream's first bytes indicate; empty if it is unknown."""
     for begin, text in _SPOKEN.items():
         if first.startswith(begin):
             return text
@@ -103,14 +99,7 @@ def spoken(first: bytes) -> str:
 
 
 def cause_of(error: ssl.SSLError, first: bytes) -> Cause:
-    """Say what a failed TLS handshake, or a broken TLS stream, means.
-
-    Parameters
-    ----------
-    error : ssl.SSLError
-    first : bytes
-        What the peer said first.
-    """
+    """Explain a TLS error. `first` holds the first bytes received from the peer."""
     if isinstance(error, ssl.SSLCertVerificationError):
         text = _VERIFY.get(error.verify_code, f"its certificate is not valid: {error.verify_message}")
         return Cause(f"peer rejected: {text}", is_permanent=True)
@@ -123,6 +112,6 @@ def cause_of(error: ssl.SSLError, first: bytes) -> Cause:
     if is_alert and alert in _ALERTS:
         return Cause(f"the peer refused this process: {_ALERTS[alert]}", is_permanent=True)
     if first[:1] not in (b"\x15", b"\x16"):
-        # TLS begins with a handshake or an alert, always.
+        # A TLS stream always starts with an alert or a handshake record.
         return Cause(spoken(first) or "the peer does not use TLS; check the port", True)
     return Cause(f"TLS error: {reason or error}")

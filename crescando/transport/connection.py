@@ -1,10 +1,13 @@
-"""One stream connection of the event loop: frames out, in few writes, and frames in.
+"""An asyncio stream connection that carries frames, optionally over TLS.
 
-Rules of the file: everything sent in one turn leaves in one write per
-connection; what waits unsent is bounded, beside one frame of any length, and
-a peer that does not take it loses the connection; of a peer that has not proven
-who it is little is taken; the handler is told of the end exactly once, and of
-nothing after it but that the socket is gone. What frames mean is not known here.
+It does not interpret frames; its `ConnectionHandler`, the socket transport, does.
+
+Invariants:
+
+- Frames are queued until `write`, so that one event-loop iteration costs one system call.
+- The send queue is bounded, except for one frame of any size. Overflow aborts the connection.
+- An unauthenticated peer can send only a limited amount of data.
+- The handler's `ended` is called exactly once, and only `gone` follows it.
 """
 
 from __future__ import annotations
@@ -30,89 +33,80 @@ from crescando.transport.framing import HEADER_BYTES, Body, FrameKind, Framer, h
 from crescando.transport.tls import TlsStream
 
 LINGER_S = 5.0
-"""How long the last bytes of a closed connection may wait for the peer to take them."""
+"""How long a closed connection may take to flush its remaining bytes."""
 
 PARTING_S = 1.0
-"""How long a peer that is turned down may take to hear why.
+"""How long a refused peer has to read the reason.
 
-A socket that is closed while something comes resets the connection, and what
-was on its way to the peer may be lost.
+Closing a socket with unread input resets the connection, which can discard data in flight to the peer.
 """
 
 STRANGER_BYTES_MAX = 65536
-"""What is taken of a peer before a session begins: far more than a TLS handshake takes."""
+"""Limit on bytes received before the peer is authenticated; far more than a TLS handshake needs."""
 
 RECEIVE_BYTES = 65536
-"""Bytes asked of the system at once, where the loop lets one say so.
+"""Read size, where the event loop allows setting it.
 
-Its own choice is so large that the C library maps and unmaps memory for each.
+The default is so large that the C library maps and unmaps memory for each read.
 """
 
 SEAL_BYTES = 1 << 18
-"""Bytes sealed at once for TLS, whose buffers stay as large as they have ever been."""
+"""Bytes encrypted per call, limited because TLS buffers never shrink."""
 
 
 _MESSAGE = FrameKind.MESSAGE
-"""A name is found faster than an enumeration's member."""
+"""A global is faster to look up than an enum member."""
 
 
 class Handler(Protocol):
-    """Who is told of what happens on a connection."""
+    """The callbacks of a `StreamConnection`."""
 
     def connected(self, connection: Connection) -> None:
-        """Learn that there is a socket, and with whom nobody knows yet."""
+        """The socket is connected; the peer is not yet authenticated."""
         ...
 
     def made(self, connection: Connection) -> None:
-        """Learn that bytes can flow (after the TLS handshake, if there is one)."""
+        """Frames can be sent: the TLS handshake, if any, is complete."""
         ...
 
     def framed(self, connection: Connection, kind: FrameKind, body: Body) -> None:
-        """Take a frame that is no message of a session; what is kept of its body must be copied.
+        """Handle a control frame, copying any bytes to be retained.
 
-        Raises
-        ------
-        RemoteProtocolError
-            If it may not come now; the connection ends.
+        Raises `RemoteProtocolError` if the frame is unexpected, which ends the connection.
         """
         ...
 
     def broken(self, connection: Connection, why: str) -> None:
-        """Learn that the peer has broken the protocol; end it."""
+        """The peer violated the protocol; the handler must close the connection."""
         ...
 
     def ended(self, connection: Connection, cause: Cause) -> None:
-        """Learn that the connection is over; told once."""
+        """The connection has ended; called once."""
         ...
 
     def gone(self, connection: Connection) -> None:
-        """Learn that the socket of a connection that was made is closed; told once."""
+        """The socket is closed; called once."""
         ...
 
     def unsent(self, connection: Connection) -> None:
-        """Learn that something waits to be written, by a call of `write`."""
+        """The send queue became non-empty; the handler must call `write` later."""
         ...
 
 
 class Connection(asyncio.Protocol):
-    """A stream connection that carries frames.
+    """One connection, with its send queue and frame parser.
 
     Parameters
     ----------
-    loop : asyncio.AbstractEventLoop
-    handler : Handler
     body_bytes_max : int
-        The longest frame body taken and sent before a session begins (`begin_session`).
+        Limit on frame bodies in both directions until `establish` is called.
     queue_bytes_max : int
-        With more than so much unsent beside the longest frame of what waits,
-        the next frame ends the connection: a frame of any length gets through.
-    tls : TlsStream, optional
-        Seals what is sent, and opens what is received.
+        Limit on unsent bytes, not counting the largest queued frame.
 
     Attributes
     ----------
-    is_heard : bool
-        Whether something came since the handler set it to False.
+    has_received : bool
+        Set whenever data arrives; the idle check clears it.
     """
 
     def __init__(
@@ -134,7 +128,7 @@ class Connection(asyncio.Protocol):
         self._transport: asyncio.Transport
         self._queue: list[bytes] = []
         self._n_queued = 0
-        self._n_left = 0
+        self._n_left = 0  # Bytes in the event loop's write buffer when last checked.
         self._n_longest = 0
         self._n_strange = 0
         self._first = b""
@@ -145,7 +139,7 @@ class Connection(asyncio.Protocol):
 
     @property
     def address(self) -> str:
-        """The address that the peer connects from, without its port; empty for a local socket."""
+        """The peer's IP address; empty for a Unix socket."""
         name = self._transport.get_extra_info("peername")
         return str(name[0]) if isinstance(name, tuple) else ""
 
@@ -156,19 +150,20 @@ class Connection(asyncio.Protocol):
 
     @property
     def ssl_object(self) -> Any:
-        """The TLS session's `ssl.SSLObject`, or None without TLS."""
+        """The `ssl.SSLObject`, or None without TLS."""
         return self._tls.ssl_object if self._tls is not None else None
 
     def begin_session(self, taken_max: int, sent_max: int, receive: Callable[[Body], None]) -> None:
-        """Take and send frame bodies of so many bytes from now on; those of messages are for `receive`.
+        """End the handshake phase: set the frame size limits and pass message bodies to `receive`.
 
-        It must copy what it keeps, and may raise `RemoteProtocolError`: the connection ends.
+        `receive` must copy any bytes it retains. It may raise `RemoteProtocolError`, which ends the
+        connection.
         """
         self._framer.body_bytes_max, self._sent_max = taken_max, sent_max
         self._receive = receive
 
     def send(self, kind: FrameKind, body: bytes) -> None:
-        """Send a frame with the next `write`; dropped once the connection is over."""
+        """Queue a frame for the next `write`; it is dropped if the connection is not open."""
         if not self._is_up:
             return
         if self._n_queued + self._n_left > self._queue_bytes_max and not self._has_room():
@@ -186,16 +181,15 @@ class Connection(asyncio.Protocol):
         self._n_queued += HEADER_BYTES + n_bytes
 
     def _has_room(self) -> bool:
-        """Look anew at how much the peer has not taken, as far as this process can see."""
+        """Check the queue limit against the current size of the event loop's write buffer."""
         self._n_left = self._transport.get_write_buffer_size()
         return self._n_queued + self._n_left <= self._queue_bytes_max + HEADER_BYTES + self._n_longest
 
     def write(self) -> None:
-        """Hand what was sent to the network."""
+        """Write the queued frames to the socket."""
         if not self._queue:
             return
-        # One write whatever the number of frames: each is a system call of its own,
-        # and with TLS a record; joining is cheaper than either.
+        # Joining is cheaper than a system call and a TLS record for each frame.
         data = b"".join(self._queue)
         self._queue.clear()
         self._n_queued = 0
@@ -220,7 +214,7 @@ class Connection(asyncio.Protocol):
             transport.write(tls.seal(view[at : at + SEAL_BYTES]))
 
     def close(self, why: str = "", *, is_permanent: bool = False) -> None:
-        """End the connection after what was sent; nothing is received any more."""
+        """Flush the queued frames and close; nothing more is received."""
         self.write()
         if self._is_ended:
             return
@@ -234,7 +228,7 @@ class Connection(asyncio.Protocol):
         self._end(Cause(why, is_permanent))
 
     def part(self, why: str, *, is_permanent: bool = False) -> None:
-        """End the connection as `close` does, but stay until the peer has heard what was sent last."""
+        """Like `close`, but half-close the socket first, so that the peer can read the last frames."""
         self.write()
         if self._is_ended:
             return
@@ -250,7 +244,7 @@ class Connection(asyncio.Protocol):
         self._end(Cause(why, is_permanent))
 
     def abort(self, why: str, *, is_permanent: bool = False) -> None:
-        """End the connection now; what was not sent is lost, also of one that is closed and lingers."""
+        """Close immediately and discard unsent data, even if an earlier `close` is still flushing."""
         if self._is_ended and self._is_made:
             self._transport.abort()
         elif not self._is_ended:
@@ -262,10 +256,10 @@ class Connection(asyncio.Protocol):
 
     def _end(self, cause: Cause) -> None:
         self._is_up, self._is_ended = False, True
-        # Never from within a call of the handler's own: it would not expect it.
+        # Deferred, because the handler is not re-entrant.
         self._loop.call_soon(self._handler.ended, self, cause)
 
-    # What the event loop calls.
+    # asyncio.Protocol callbacks.
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -287,7 +281,7 @@ class Connection(asyncio.Protocol):
             self._open(self._tls, b"")
 
     def _open(self, tls: TlsStream, data: bytes) -> bytes:
-        """Give what is in sealed bytes, and send what TLS itself has to say."""
+        """Feed received bytes to TLS, send its handshake records or alerts, and return the plaintext."""
         was_ready, fault, plain = tls.is_ready, None, b""
         try:
             if was_ready or data:
@@ -299,7 +293,7 @@ class Connection(asyncio.Protocol):
         if told := tls.outgoing():
             self._transport.write(told)
         if fault is not None and not tls.is_ready and self._first == MAGIC_BYTES:
-            # It speaks our frames, and would not understand an alert.
+            # The peer sends plaintext frames and would not understand a TLS alert.
             self._tls = None
             self._handler.broken(self, fault.text)
         elif fault is not None:
@@ -345,7 +339,7 @@ class Connection(asyncio.Protocol):
             self._n_queued = 0
             is_shaking = self._tls is not None and not self._tls.is_ready
             closed = CLOSED_IN_HANDSHAKE if is_shaking else PEER_CLOSED
-            # Whoever leaves while it is being answered is not connected any more: it has closed, no more.
+            # ENOTCONN only means that the peer closed while a reply was being sent.
             has_left = isinstance(error, OSError) and error.errno == errno.ENOTCONN
             self._end(Cause(words_of(error)) if error is not None and not has_left else closed)
         self._loop.call_soon(self._handler.gone, self)

@@ -29,13 +29,13 @@ from crescando.transport.tls import TlsStream
 logger = logging.getLogger(__name__)
 
 PROTOCOL_NAME = "crescando"
-"""Said within the handshake (ALPN), so that no other protocol's peer is mistaken for one of ours."""
+"""The ALPN identifier, which keeps a peer of another protocol from being accepted."""
 
 REVOKED_FILE, DENIED_FILE = "revoked.pem", "denied.txt"
-"""Where lists are looked for beside a certificate's file, if nobody says where they are."""
+"""Default names of the revocation list and the deny-list, in the certificate's directory."""
 
 _FLIGHTS = 4
-"""Turns that a handshake takes at most."""
+"""Upper bound on the round trips of a TLS handshake."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -142,15 +142,13 @@ class FileCredentials(Credentials):
         logger.info("loaded certificate %s", self.certificate.serial)
         return True
 
-    # Reading.
-
     def _stamp(self) -> tuple[tuple[int, int, int] | None, ...]:
         lists = self._list(self._revoked, REVOKED_FILE), self._list(self._denied_path, DENIED_FILE)
         paths = self.path, self._authorities, *lists
         return tuple(_stamp_of(path) if path is not None else None for path in paths)
 
     def _list(self, given: Path | None, name: str) -> Path | None:
-        """Give where a list is kept: where it was said, or beside the certificate if there is one."""
+        """Return the configured path of a list, or else its default path if that file exists."""
         beside = self.path.with_name(name)
         return given if given is not None else beside if beside.exists() else None
 
@@ -167,7 +165,7 @@ class FileCredentials(Credentials):
     def _context(self, protocol: int) -> ssl.SSLContext:
         context = ssl.SSLContext(protocol)
         context.minimum_version = ssl.TLSVersion.TLSv1_3
-        # Names are those of processes, not of hosts; `Certificate.fault_of` compares them.
+        # Certificates name processes, not hosts; `Certificate.fault_of` checks the names.
         context.check_hostname = False
         context.verify_mode = ssl.CERT_REQUIRED
         context.options |= ssl.OP_NO_TICKET
@@ -223,13 +221,7 @@ class FileCredentials(Credentials):
 
 
 def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
-    """See that a context does what mutual TLS 1.3 needs, however it was built.
-
-    Raises
-    ------
-    CredentialsError
-        If it does not; a setting of the system's may have changed it.
-    """
+    """Raise `CredentialsError` unless a context enforces mutual TLS 1.3; system settings can alter it."""
     is_server = context.protocol == ssl.PROTOCOL_TLS_SERVER
     demands = {
         "the TLS context must allow only TLS 1.3": context.minimum_version == ssl.TLSVersion.TLSv1_3
@@ -238,7 +230,7 @@ def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
         "the TLS context must not resume sessions": bool(context.options & ssl.OP_NO_TICKET)
         and (not is_server or context.num_tickets == 0),
         "the TLS context must trust at least one CA": context.cert_store_stats()["x509_ca"] > 0,
-        # Named by an environment variable, it would hold the secrets of every session.
+        # SSLKEYLOGFILE would expose the secrets of every connection.
         "the TLS context must not log keys": context.keylog_filename is None,
     }
     for demand, is_met in demands.items():
@@ -247,7 +239,7 @@ def check_context(context: ssl.SSLContext, name: str = "TLS context") -> None:
 
 
 def _tried(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certificate:
-    """Let the two sides meet: what neither the files nor OpenSSL complained of shows here."""
+    """Run an in-memory handshake, which finds faults that loading the files does not."""
     near, far = TlsStream(client, is_server=False), TlsStream(server, is_server=True)
     try:
         near.shake()
@@ -266,15 +258,10 @@ def _tried(server: ssl.SSLContext, client: ssl.SSLContext, path: Path) -> Certif
 
 
 def check_private(path: Path) -> None:
-    """See that nobody else can read a key.
+    """Raise `CredentialsError` if a key file is missing or accessible to other users.
 
-    The group may read a read-only file (0440), which is how container platforms mount secrets.
-    Execute bits, which Spark adds to shipped files, expose nothing.
-
-    Raises
-    ------
-    CredentialsError
-        If somebody can, or there is none.
+    The group may read a read-only file (0440), which is how container platforms mount secrets. Execute bits,
+    which Spark adds to shipped files, expose nothing.
     """
     try:
         status = os.stat(path)
@@ -300,7 +287,7 @@ _BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
 
 
 def _certificates_behind_the_first(pem: str) -> str:
-    """Give the authorities of a file: all certificates but the process's own, which is the first."""
+    """Return the CA certificates of a PEM file: all but the first, which is the process's own."""
     _, *others = pem.split(_BEGIN)[1:]
     return "\n".join(f"{_BEGIN}{other.partition(_END)[0]}{_END}\n" for other in others)
 
@@ -314,5 +301,5 @@ def _stamp_of(path: Path) -> tuple[int, int, int] | None:
 
 
 def _said(error: Exception) -> str:
-    """Give an error's own words without the place in OpenSSL's source."""
+    """Return an error's message without OpenSSL's source location."""
     return getattr(error, "reason", None) or getattr(error, "strerror", None) or str(error)

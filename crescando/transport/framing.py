@@ -1,10 +1,12 @@
-"""Frames on a byte stream: a fixed header, then a body; bytes in, frames out.
+"""Split a byte stream into frames, each a fixed header followed by a body.
 
-Rules of the file: nothing of a frame is believed before its header is checked,
-and a frame that is too long is refused before a byte of its body is kept; a body
-is taken once its checksum fits. What has arrived of an unfinished frame is kept
-in pieces and joined once. A long body is a view of what arrived: whoever keeps
-something of it takes a copy, so that it does not pin the rest.
+Invariants:
+
+- The header is validated first, so an oversized frame is refused before its body is buffered.
+- A body is delivered only if its checksum matches.
+- The chunks of an incomplete frame are joined once, when the frame is complete.
+- A large body is a view of the receive buffer. The consumer copies what it retains, so that it does not keep
+  the whole buffer alive.
 """
 
 from __future__ import annotations
@@ -22,64 +24,54 @@ MAGIC = int.from_bytes(MAGIC_BYTES, "little")
 VERSION = 2
 
 _HEADER = struct.Struct("<QII")
-"""Magic (4 bytes), version (2) and kind (2) as one number; length of the body; checksum.
+"""Magic (4 bytes), version (2) and kind (2) as one integer; body length; CRC-32.
 
-The checksum is over the body, and begins with kind and length: TLS proves who
-sent a frame, this that nothing between there and here has changed it.
+The CRC covers the body and is seeded with the kind and length. It detects corruption that TLS does not cover.
 """
 
 HEADER_BYTES = _HEADER.size
 
 VIEW_BYTES = 4096
-"""Shorter bodies are copied out, which is cheaper than a view."""
+"""Smaller bodies are copied, which is cheaper than creating a view."""
 
 Body = bytes | memoryview
 
 
 class FrameKind(IntEnum):
-    """What a frame holds."""
-
     HELLO = 1
-    """The dialling side says who it is, and whom it wants."""
+    """The dialler names itself and the process it wants."""
     WELCOME = 2
-    """The answering side takes the session."""
+    """The listener accepts the connection."""
     REFUSE = 3
-    """The answering side takes no session, and why."""
+    """Either side refuses the connection, with a reason."""
     CONFIRM = 4
-    """The dialling side takes it too: the session begins."""
+    """The dialler acknowledges the welcome, which establishes the connection."""
     MESSAGE = 5
-    """A message of the session."""
+    """An encoded message."""
     PROBE = 6
-    """Whoever sends it has heard nothing for a while."""
+    """A keepalive request, sent when nothing has been received for a while."""
     SIGN = 7
-    """The answer to a probe."""
+    """The reply to a ping."""
     WHO = 8
-    """Somebody who knows only an address asks whose it is."""
+    """A request for the processes at this address."""
     HERE = 9
-    """The answer: the processes that are reached through this connection."""
+    """The reply to `WHO`."""
 
 
 _HEADS = {kind: MAGIC | VERSION << 32 | int(kind) << 48 for kind in FrameKind}
 _KINDS = {head: kind for kind, head in _HEADS.items()}
 
 Take = Callable[[FrameKind, Body], bool]
-"""Takes a frame, and says whether the next one is wanted."""
+"""Handles a frame; returns False to stop parsing."""
 
 
 def header(kind: FrameKind, body: Body) -> bytes:
-    """Give the header of a frame."""
     n_bytes = len(body)
     return _HEADER.pack(_HEADS[kind], n_bytes, crc32(body, kind << 28 ^ n_bytes))
 
 
 class Framer:
-    """Cuts the bytes of one direction of one stream into frames.
-
-    Parameters
-    ----------
-    body_bytes_max : int
-        The longest body that is taken; may be raised once the peer is known.
-    """
+    """Parses one direction of a stream. `body_bytes_max` may be raised once the peer is authenticated."""
 
     def __init__(self, body_bytes_max: int) -> None:
         self.body_bytes_max = body_bytes_max
@@ -88,17 +80,10 @@ class Framer:
         self._n_wanted = HEADER_BYTES
 
     def feed(self, data: bytes, take: Take) -> None:
-        """Have the frames taken that are complete now.
+        """Pass each frame that `data` completes to `on_frame`, which may change the limit for the next one.
 
-        Each is taken before the next one is looked at, so that the limit may
-        be changed in between. Once one is not wanted, the stream is of no use
-        any more.
-
-        Raises
-        ------
-        RemoteProtocolError
-            If the stream cannot be one of frames, or a frame is too long. The
-            stream is of no use any more.
+        Raises `RemoteProtocolError` for an invalid or oversized frame. After that, or after `on_frame`
+        returns False, the parser must not be used again.
         """
         if self._pieces:
             self._add(data)
@@ -130,7 +115,7 @@ class Framer:
             self._keep(data[at:], HEADER_BYTES)
 
     def _check_begin(self, begin: bytes) -> None:
-        """See that what came of a header is the begin of one: a stranger is known by its first bytes."""
+        """Check a partial header, so that a foreign protocol is refused on its first bytes."""
         if not begin.startswith(MAGIC_BYTES[: len(begin)]):
             raise self._fault_of(begin, 0, 0)
 
@@ -143,7 +128,7 @@ class Framer:
         if len(piece) >= VIEW_BYTES:
             self._pieces.append(piece)
         elif self._pieces and isinstance(self._pieces[-1], bytearray):
-            # Whoever sends byte by byte must not have an object kept for each.
+            # Coalesce small chunks, or a peer that sends single bytes would cost one object for each.
             self._pieces[-1] += piece
         else:
             self._pieces.append(bytearray(piece))

@@ -1,10 +1,8 @@
-"""How many connections there may be: of those who have proven nothing, and of those who have.
+"""Admission control for incoming connections of the socket transport.
 
-Rules of the file: bookkeeping only. A flood of connections that say nothing
-must not keep out those that do: above a bound the oldest is given up, and
-whoever is quick has long ceased to be one of them (K22). Sessions that are here
-go on: above a bound it is the newest that is not taken. Descriptors that clients
-cannot use up are left for the cluster's own processes.
+At the limit for half-open (unauthenticated) connections, the oldest is evicted. A flood of idle connections
+therefore cannot lock out peers that complete the handshake quickly. At the limit for established connections,
+the new one is refused.
 """
 
 from __future__ import annotations
@@ -18,12 +16,14 @@ from crescando.transport.handshake import SocketLimits
 C = TypeVar("C")
 
 HALF_OPEN_PART, CLIENTS_PART = 4, 2
-"""Of the files that a process may have open: one in four for connections that have proven nothing, half
-for clients; what is left is for the cluster's own processes, and for this one."""
+"""Half-open connections may use a quarter of the open-file limit and clients half.
+
+The rest is reserved for cluster processes and local files.
+"""
 
 
 def files_max() -> int:
-    """Give how many sockets and files this process may have open."""
+    """Return this process's open-file limit."""
     import resource  # Unix only, and an embedded store imports this module.
 
     soft, _ = resource.getrlimit(resource.RLIMIT_NOFILE)
@@ -31,14 +31,7 @@ def files_max() -> int:
 
 
 class Gate(Generic[C]):
-    """Counts half-open connections, in all and by address.
-
-    Parameters
-    ----------
-    n_max, n_of_address_max : int
-    give_up : callable
-        Ends a connection at once; it is not counted any more.
-    """
+    """Limits half-open connections, in total and per address; `abort` closes an evicted one."""
 
     def __init__(self, n_max: int, n_of_address_max: int, give_up: Callable[[C], None]) -> None:
         self._n_max = n_max
@@ -51,19 +44,19 @@ class Gate(Generic[C]):
         return len(self._waiting)
 
     def enter(self, connection: C, address: str) -> None:
-        """Count a connection; one that is older may be given up for it."""
+        """Add a connection, evicting an older one if a limit is reached."""
         same = self._by_address.get(address, {})
         if len(same) >= self._n_of_address_max:
             self._evict(next(iter(same)))
         elif len(self._waiting) >= self._n_max:
-            # Whoever has the most there loses the oldest; a lone peer keeps its place.
+            # Evict from the address with the most, so that a peer with one connection keeps it.
             crowd = max(self._by_address.values(), key=len)
             self._evict(next(iter(crowd)))
         self._waiting[connection] = address
         self._by_address.setdefault(address, {})[connection] = None
 
     def leave(self, connection: C) -> None:
-        """Count a connection no more: it has become a session, or is over."""
+        """Remove a connection that is established or closed."""
         address = self._waiting.pop(connection, None)
         if address is None:
             return
@@ -78,19 +71,12 @@ class Gate(Generic[C]):
 
 
 class Places(Generic[C]):
-    """Counts the sessions that peers asked for: of each certificate, and of clients in all.
-
-    Parameters
-    ----------
-    limits : SocketLimits
-    n_files : int
-        How many sockets and files this process may have open.
-    """
+    """Limits accepted connections, per certificate and for all clients. `n_files` is the open-file limit."""
 
     def __init__(self, limits: SocketLimits, n_files: int) -> None:
         self._n_files = n_files
         self._n_clients_max = max(1, min(limits.client_sessions_max, n_files // CLIENTS_PART))
-        # Whatever is set, one program's sessions never keep all other programs out.
+        # Whatever the settings, one certificate cannot take every client connection.
         self._n_of_holder_max = max(1, min(limits.sessions_of_certificate_max, self._n_clients_max // 2))
         self._taken: dict[C, tuple[Hashable, bool]] = {}
         self._by_holder: Counter[Hashable] = Counter()
@@ -100,15 +86,9 @@ class Places(Generic[C]):
         return len(self._taken)
 
     def fault_of(self, holder: Hashable, name: str, *, is_client: bool) -> str:
-        """Say why there is no place for one more, and what helps; empty if there is one.
+        """Return why another connection exceeds a limit, or an empty string.
 
-        Parameters
-        ----------
-        holder : hashable
-            What its certificate proves.
-        name : str
-            How to call it.
-        is_client : bool
+        `holder` identifies the peer's certificate, and `name` is used in the message.
         """
         if self._by_holder[holder] >= self._n_of_holder_max:
             return (
@@ -126,13 +106,12 @@ class Places(Generic[C]):
         return ""
 
     def enter(self, connection: C, holder: Hashable, *, is_client: bool) -> None:
-        """Count a session."""
         self._taken[connection] = holder, is_client
         self._by_holder[holder] += 1
         self._n_clients += is_client
 
     def leave(self, connection: C) -> None:
-        """Count it no more, if it was: its socket is closed."""
+        """Remove a closed connection, if it was counted."""
         taken = self._taken.pop(connection, None)
         if taken is None:
             return

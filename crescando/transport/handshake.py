@@ -1,7 +1,6 @@
-"""How a socket session begins: who says what, and who is believed.
+"""The limits, handshake messages and identity checks of the socket transport.
 
-Rules of the file: words and checks only. `fault_of` is the one place that
-decides whether a peer is who it says it is.
+`sockets` runs the handshake; `identity_mismatch` decides whether a peer is who it claims to be.
 """
 
 from __future__ import annotations
@@ -19,36 +18,33 @@ from crescando.transport.identity import Certificate, is_name
 from crescando.types import ProcessId
 
 PROTOCOL = 2
-"""What the messages of a session mean; peers that differ in it have no session."""
+"""Version of the message protocol; peers with different versions refuse each other."""
 
 CLUSTER = "crescando"
-"""A cluster's name where nobody gave it one."""
+"""The default cluster name."""
 
 CLIENT = "client"
-"""The role of those who work with a cluster and are no part of it."""
 
 Address = tuple[str, int] | str
 """Host and port, or the path of a Unix socket."""
 
 
 def said(address: Address) -> str:
-    """Give an address as people write it."""
     return address if isinstance(address, str) else f"{address[0]}:{address[1]}"
 
 
 Locate = Callable[[ProcessId], Address | None]
-"""Gives where a process listens, or None if it cannot be reached now."""
+"""Returns the address of a process, or None if it is unknown."""
 
 REASON_CHARACTERS_MAX = 400
-"""Of a refusal; the rest of what a peer says in one is not repeated in logs and errors."""
+"""Longer refusal reasons are truncated, which bounds what a peer can write to logs and errors."""
 
 
 CLIENT_ROOM_BYTES = 32 << 20
-"""Of the longest message of a client, this is for what goes with a request: a batch of others before it,
-their statements and headers."""
+"""The part of a client message reserved for headers, statements and earlier requests of the batch."""
 
 CLIENT_BYTES_MIN = CLIENT_ROOM_BYTES + (16 << 20)
-"""Less would not do for the chunks of loads, whose rows are not cut as a cluster's settings say."""
+"""Lowest valid `client_bytes_max`: bulk loads size their chunks without regard to that setting."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -125,7 +121,7 @@ class Fingerprint(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Hello(msgspec.Struct, frozen=True, array_like=True):
-    """Who dials whom, in which cluster, and which of the dialler's attempts this is."""
+    """The dialler's first message. Of two concurrent dials, the higher `attempt` wins."""
 
     protocol: int
     cluster: str
@@ -136,7 +132,7 @@ class Hello(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Welcome(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a hello: who takes the session."""
+    """Accepts a `Hello`."""
 
     protocol: int
     cluster: str
@@ -144,10 +140,7 @@ class Welcome(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Refusal(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to a hello: why there is no session.
-
-    `is_crossed`: the other side's own dial, the lesser one, goes on.
-    """
+    """Refuses a connection. `is_crossed`: both sides dialled, and the refusing side's dial proceeds."""
 
     reason: str
     is_permanent: bool = False
@@ -155,14 +148,14 @@ class Refusal(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Who(msgspec.Struct, frozen=True, array_like=True):
-    """Somebody knows only the address, and asks who is there."""
+    """Requests the processes at an address."""
 
     protocol: int
     cluster: str
 
 
 class Here(msgspec.Struct, frozen=True, array_like=True):
-    """The answer to `Who`."""
+    """The reply to `Who`."""
 
     protocol: int
     cluster: str
@@ -170,7 +163,7 @@ class Here(msgspec.Struct, frozen=True, array_like=True):
 
 
 class _Speaker(msgspec.Struct, frozen=True, array_like=True):
-    """What every version's words begin with."""
+    """The prefix that handshake messages share across protocol versions."""
 
     protocol: int
 
@@ -185,17 +178,13 @@ _SPEAKER = msgspec.msgpack.Decoder(_Speaker)
 
 
 def encode_word(word: Word) -> bytes:
-    """Give the body of a handshake's frame."""
     return msgspec.msgpack.encode(word)
 
 
 def decode_word(kind: type[W], body: bytes) -> W:
-    """Give the word that `encode_word` wrote.
+    """Decode a handshake message.
 
-    Raises
-    ------
-    RemoteProtocolError
-        If it is none, or of another version; a name that is no name is one.
+    Raises `RemoteProtocolError` if it is malformed, has another version or contains an invalid process name.
     """
     try:
         if kind is not Refusal:
@@ -242,18 +231,9 @@ def plugin_mismatch(hello: Hello, plugins: tuple[Fingerprint, ...]) -> str:
 
 
 def fault_of(peer: ProcessId, cluster: str, mine: str, certificate: Certificate | None) -> str:
-    """Say why a peer is not who it claims to be; empty if it is, or if nothing can be proven.
+    """Return why a peer's claimed process and cluster are rejected, or an empty string.
 
-    Parameters
-    ----------
-    peer : ProcessId
-        Who it says it is.
-    cluster : str
-        Where it says it belongs.
-    mine : str
-        The cluster of this process.
-    certificate : Certificate or None
-        What it has proven; None without TLS.
+    Without TLS, `certificate` is None and only the cluster name is checked.
     """
     if cluster != mine:
         return f"{peer} belongs to cluster {cluster!r:.100}, not {mine!r}"

@@ -1,12 +1,8 @@
-"""Who a certificate is for: the names in it, and whether they are those that a peer claims.
+"""The process names in a certificate, and checks of a peer's claims against them.
 
-A process is named ``crescando://<cluster>/<role>/<node>`` in the subject's
-alternative names. A certificate may name several, for the processes of one
-operating-system process. The incarnation is the process's own word, since
-certificates outlive it.
-
-Rules of the file: words and checks only; a name is compared whole, never by
-pattern, and one that is malformed is nobody's.
+A process is named by the URI ``crescando://<cluster>/<role>/<node>`` among the subject alternative names. One
+certificate may name several processes. It outlives restarts, so it does not name the incarnation. Names are
+compared exactly, without wildcards, and a certificate with a malformed name matches no process.
 """
 
 from __future__ import annotations
@@ -21,7 +17,7 @@ from crescando.types import ProcessId
 SCHEME = "crescando://"
 
 ADMINISTRATOR = "admin"
-"""No role of a process but a right: whoever is ``client/x`` and ``admin/x`` may administer the cluster."""
+"""A privilege, not a role: ``client/x`` may administer the cluster if it also has the name ``admin/x``."""
 
 MEMBER = "member"
 """The role of a participant in group messaging. No process of a store accepts it as a peer."""
@@ -29,11 +25,11 @@ MEMBER = "member"
 NAME_CHARACTERS_MAX = 63
 
 _NAME = re.compile(rf"[A-Za-z0-9][A-Za-z0-9._-]{{0,{NAME_CHARACTERS_MAX - 1}}}")
-"""Of a cluster, a role or a node; nothing in it means anything to a URI, a file system or a log."""
+"""A cluster, role or node name. It needs no escaping in a URI, a file name or a log."""
 
 
 class Identity(NamedTuple):
-    """A process's name, whatever its incarnation."""
+    """A process name without the incarnation."""
 
     cluster: str
     role: str
@@ -44,12 +40,12 @@ class Identity(NamedTuple):
 
 
 def is_name(text: str) -> bool:
-    """Say whether a text can name a cluster, a role or a node."""
+    """Return whether a string is a valid cluster, role or node name."""
     return _NAME.fullmatch(text) is not None
 
 
 def identity_of(uri: str) -> Identity | None:
-    """Give the identity that a URI states, or None if it states none."""
+    """Parse a process URI; None if it is malformed."""
     parts = uri.removeprefix(SCHEME).split("/")
     if not uri.startswith(SCHEME) or len(parts) != 3 or not all(map(is_name, parts)):
         return None
@@ -58,17 +54,16 @@ def identity_of(uri: str) -> Identity | None:
 
 @dataclass(frozen=True, slots=True)
 class Certificate:
-    """What matters of a certificate that was verified.
+    """The relevant fields of a verified certificate.
 
     Attributes
     ----------
-    identities : frozenset of Identity
     serial : str
-        In hexadecimal digits.
+        In hexadecimal.
     begins_s, expires_s : float
-        Seconds since 1970, by the calendar's clock.
+        The validity period, in Unix time.
     malformed : tuple of str
-        Names that begin as one of ours does, and are none.
+        Names with the ``crescando://`` scheme that do not parse.
     """
 
     identities: frozenset[Identity]
@@ -78,11 +73,11 @@ class Certificate:
     malformed: tuple[str, ...] = ()
 
     def is_aging(self, today_s: float) -> bool:
-        """Whether it ought to have been renewed: less than a quarter of its life is left."""
+        """Return whether renewal is due: less than a quarter of the validity period remains."""
         return self.expires_s - today_s < (self.expires_s - self.begins_s) / 4
 
     def fault_of(self, cluster: str, process: ProcessId) -> str:
-        """Say why this is not the certificate of a process; empty if it is."""
+        """Return why this certificate does not authenticate a process, or an empty string."""
         wanted = Identity(cluster, process.role, process.node)
         if self.malformed:
             return f"the certificate contains an invalid process name: {self.malformed[0]!r:.200}"
@@ -96,9 +91,9 @@ class Certificate:
         return f"the certificate names {names}, not {wanted}"
 
     def right_fault_of(self, cluster: str, process: ProcessId) -> str:
-        """Say why a client may not administer the cluster; empty if it may.
+        """Return why a client lacks the admin privilege, or an empty string.
 
-        Of other roles nothing is said: what they may do follows from the role.
+        Always empty for other roles, whose privileges follow from the role.
         """
         if process.role != "client" or Identity(cluster, ADMINISTRATOR, process.node) in self.identities:
             return ""
@@ -109,13 +104,7 @@ class Certificate:
 
 
 def certificate_of(ssl_object: Any) -> Certificate | None:
-    """Give what the peer's certificate says once a handshake is over; None without one.
-
-    Parameters
-    ----------
-    ssl_object : ssl.SSLObject
-        Of a context that verifies the peer: of others nothing is believed.
-    """
+    """Return the peer's certificate after a TLS handshake; None if there is no verified one."""
     shown = ssl_object.getpeercert()
     if not shown:
         return None

@@ -1,7 +1,7 @@
-"""Sessions between processes of one event loop: messages are handed over, not copied.
+"""A transport between the processes of one event loop, as in an embedded store.
 
-Messages are immutable values, so handing over the very object is safe; the
-simulator sends the same messages through the wire codec to keep it so.
+Messages are immutable, so they are passed by reference. The simulator sends the same messages through the
+wire codec, which keeps the two paths equivalent.
 """
 
 from __future__ import annotations
@@ -15,23 +15,23 @@ from crescando.transport.base import QUEUE_BYTES, Channel, Endpoint, Transport, 
 from crescando.types import ProcessId
 
 QUEUE_MAX = 65_536
-"""Messages on their way in one direction; far above what credits let a core send."""
+"""Limit on messages in flight in one direction; far above what flow control allows."""
 
 UNWEIGHED = 16
-"""So many messages that wait for one process are not weighed: it keeps up."""
+"""Sizes are not estimated while an inbox is shorter than this, because its process is keeping up."""
 
 _BEGIN, _END = object(), object()
 
 
 class _Inbox:
-    """What has arrived for one process, of all its sessions, in the order of arrival.
+    """The messages and connection events that wait for one process, in arrival order.
 
     Attributes
     ----------
     endpoint : Endpoint or None
-        None once the process is detached: nothing is kept of it, and nothing told.
-    call : callable
-        To be called when something is about to be put into the inbox while it is empty.
+        None after the process is detached; arrivals are then discarded.
+    schedule : callable
+        Schedules a delivery; call it before appending to an empty inbox.
     """
 
     __slots__ = ("_has_marks", "arrived", "call", "endpoint", "n_emptied")
@@ -44,14 +44,14 @@ class _Inbox:
         self._has_marks = False
 
     def mark(self, channel: InProcessChannel, mark: object) -> None:
-        """Take the begin or end of a session."""
+        """Queue the event `_OPENED` or `_CLOSED`."""
         if not self.arrived:
             self.call()
         self.arrived.append((channel, mark))
         self._has_marks = True
 
     def _deliver(self) -> None:
-        # What arrives meanwhile is for the next round: nobody's turn waits behind it.
+        # Later arrivals wait for the next delivery, so that other processes are not starved.
         arrived, self.arrived = self.arrived, []
         self.n_emptied += 1
         if self._has_marks:
@@ -74,7 +74,7 @@ class _Inbox:
 
 
 class InProcessChannel(Channel):
-    """One end of an in-process session."""
+    """One end of an in-process connection."""
 
     def __init__(self, hub: InProcessHub, owner: ProcessId, peer: ProcessId, inbox: _Inbox) -> None:
         self.peer = peer
@@ -87,7 +87,7 @@ class InProcessChannel(Channel):
         self._is_open = True
 
     def begin(self, other: InProcessChannel) -> None:
-        """Tie the two ends of a session together."""
+        """Link this end to the other one and report the connection as open."""
         self._other = other
         self.inbox.mark(self, _BEGIN)
 
@@ -110,11 +110,11 @@ class InProcessChannel(Channel):
             other._end()
 
     def _has_room_for(self, message: Any) -> bool:
-        """Weigh what has to wait behind others; it counts until the inbox is emptied."""
+        """Count a message towards the queue limits, which reset whenever the inbox is drained."""
         if self._weighed_since != self.inbox.n_emptied:
             self._weighed_since = self.inbox.n_emptied
             self._n_weighed = self._weighed_bytes = self._longest = 0
-        # One message of any length passes, and what follows it.
+        # The largest message is exempt, so that one of any size can pass.
         if self._n_weighed >= QUEUE_MAX or self._weighed_bytes > QUEUE_BYTES + self._longest:
             return False
         weight = weight_of(message)
@@ -128,7 +128,7 @@ class InProcessChannel(Channel):
             self._is_open = False
             self._other = None
             self._hub.forget(self._owner, self)
-            # What has arrived before the end is still received.
+            # Messages that are already queued are delivered first.
             self.inbox.mark(self, _END)
 
 
@@ -168,7 +168,7 @@ class InProcessHub(Transport):
         far.begin(near)
 
     def forget(self, process: ProcessId, channel: InProcessChannel) -> None:
-        """Take an ended session off the list."""
+        """Unregister a closed channel."""
         channels = self._channels.get(process)
         if channels is not None and channels.get(channel.peer) is channel:
             del channels[channel.peer]

@@ -1,7 +1,7 @@
-"""Sessions inside an event loop, and with processes outside of it once the loop serves.
+"""The transport of an embedded store, which also accepts remote connections after ``store.serve()``.
 
-Rules of the file: nobody in here asks anybody outside for a session; those who
-come are taken. Which of the two ways a session goes is known to no process.
+Local processes connect only to each other and never dial out. They cannot distinguish local from remote
+channels.
 """
 
 from __future__ import annotations
@@ -16,19 +16,14 @@ from crescando.types import ProcessId
 logger = logging.getLogger(__name__)
 
 CLIENT = "client"
-"""The role of those whom nobody outside asks for anything."""
+"""Local clients are not exposed, because no remote peer connects to a client."""
 
 Admit = Callable[[ProcessId], None]
-"""Called before a process is made reachable from outside."""
+"""Called before a process is exposed to remote peers."""
 
 
 class JointTransport(Transport):
-    """A hub whose processes can be reached from outside, too.
-
-    Parameters
-    ----------
-    near : Transport
-    """
+    """Attaches each process to a local transport and, while serving, to a network transport."""
 
     def __init__(self, near: Transport) -> None:
         self._near = near
@@ -37,17 +32,16 @@ class JointTransport(Transport):
         self._endpoints: dict[ProcessId, Endpoint] = {}
 
     def join(self, far: Transport, admit: Admit) -> None:
-        """Make every process reachable through another transport as well, those that come later included."""
+        """Expose current and future processes through a network transport as well."""
         self._far, self._admit = far, admit
         for process, endpoint in self._endpoints.items():
             self._attach_far(process, endpoint)
 
     def is_inside(self, process: ProcessId) -> bool:
-        """Say whether a process lives in this event loop: nobody outside can be it."""
+        """Return whether a process runs in this event loop; a remote peer must not claim its name."""
         return process in self._endpoints
 
     def part(self) -> None:
-        """Reach nobody outside any more."""
         self._far = None
 
     def attach(self, process: ProcessId, endpoint: Endpoint) -> None:
@@ -56,7 +50,7 @@ class JointTransport(Transport):
         try:
             self._attach_far(process, endpoint)
         except CredentialsError as error:
-            # It is of use to those inside all the same.
+            # Local peers can still use the process.
             logger.error("%s is not reachable by remote clients: %s", process, error)
 
     def detach(self, process: ProcessId) -> None:
@@ -80,4 +74,4 @@ class JointTransport(Transport):
 
 
 def _nobody_asks(process: ProcessId) -> None:
-    """Admit whoever it is: there is no outside."""
+    """The `Admit` hook until a network transport is added."""

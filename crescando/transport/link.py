@@ -1,7 +1,4 @@
-"""What a socket transport knows of one session, from the dial to the channel.
-
-Rules of the file: state only; `sockets` decides what becomes of it.
-"""
+"""The per-connection state of `sockets.SocketTransport`, which drives all transitions."""
 
 from __future__ import annotations
 
@@ -18,19 +15,11 @@ from crescando.transport.identity import Certificate
 from crescando.types import ProcessId
 
 Pair = tuple[ProcessId, ProcessId]
-"""A process attached here, and its peer."""
+"""A local process and its peer."""
 
 
 class SocketChannel(Channel):
-    """One end of a session over a connection.
-
-    Attributes
-    ----------
-    owner, peer : ProcessId
-    endpoint : Endpoint or None
-        None once the owner is detached: it is told nothing any more.
-    is_open : bool
-    """
+    """The local end of an established connection. `endpoint` is None once the owner is detached."""
 
     def __init__(
         self,
@@ -55,7 +44,6 @@ class SocketChannel(Channel):
             self._connection.send(FrameKind.MESSAGE, self._encode(message))
 
     def receive(self, body: Body) -> None:
-        """Take the bytes of a message of the peer's."""
         if self.endpoint is not None:
             self.endpoint.received(self, self._decode(body))
 
@@ -66,35 +54,32 @@ class SocketChannel(Channel):
 
 
 class Link:
-    """A connection on its way to being a session: whose, and how far the handshake is.
-
-    Parameters
-    ----------
-    dialled : tuple of ProcessId or None
-        Whose dial it is; None for one that was answered.
-    attempt : int
-        Which of the dialler's attempts.
-    question : asyncio.Future, optional
-        Who waits to hear what processes there are; then it becomes no session.
+    """The handshake state of one socket.
 
     Attributes
     ----------
-    pair : tuple of ProcessId or None
-        Whose session it will be, as far as is known and still wanted.
+    dialled : Pair or None
+        The processes of an outgoing connection; None if it is incoming or a lookup.
+    attempt : int
+        The dialler's attempt number.
+    lookup : asyncio.Future or None
+        Set if the socket only fetches the processes at an address, and so never becomes a channel.
+    pair : Pair or None
+        The processes to be connected; None while unknown, and after the attempt is superseded.
     is_connected : bool
-        Whether there is a `connection`.
+        Whether `connection` is set.
     certificate : Certificate or None
-        What the peer has proven; None without TLS.
+        The peer's; None without TLS.
     decode : callable
-        What the peer may say, once the two are known.
+        Decodes the messages that the peer's role may send; set during the handshake.
     channel : SocketChannel or None
-        The session, once it has begun.
-    ends_s : float
-        When the session ends in any case, by the calendar's clock.
-    heard_s : float
-        When it was last seen that something had come.
+        Set once the connection is established.
+    expires_s : float
+        Unix time at which the connection is closed because a certificate expires or has changed.
+    active_s : float
+        Loop time at which the idle check last found that data had arrived.
     timer : asyncio.TimerHandle or None
-        The time limit of an answered handshake.
+        The handshake timeout of an incoming connection.
     is_routine_close : bool
         Whether this side ended the handshake for a reason that needs no warning.
     """
@@ -121,11 +106,9 @@ class Link:
 
     @property
     def is_answered(self) -> bool:
-        """Whether the peer asked for it."""
         return self.dialled is None and self.question is None
 
     def settle(self) -> None:
-        """End the time limit: the handshake is over, one way or the other."""
         if self.timer is not None:
             self.timer.cancel()
             self.timer = None
@@ -133,9 +116,9 @@ class Link:
 
 @dataclass(slots=True, eq=False)
 class Dial:
-    """A session asked for and not yet had or refused.
+    """A pending `connect` request, with its timeout.
 
-    `link` is None while the other side's dial goes on, and before this one has begun.
+    `link` is None before dialling starts, and while the peer's dial proceeds instead.
     """
 
     link: Link | None

@@ -1,8 +1,7 @@
-"""When a peer is dialled again, and what is answered meanwhile.
+"""Reconnect backoff for the socket transport.
 
-Rules of the file: pauses are drawn, so that those who lost the same peer do not
-all come back at once; of a peer that no trying again helps with, the answer is
-repeated and nobody dials (K23).
+Delays grow exponentially and are randomised, so that processes that lost the same peer do not reconnect at
+once. After a permanent refusal, attempts fail without dialling until a longer delay has passed.
 """
 
 from __future__ import annotations
@@ -16,13 +15,12 @@ from crescando.transport.handshake import SocketLimits
 from crescando.types import ProcessId
 
 PEERS_MAX = 4096
-"""Peers remembered; each life of a process is one of its own."""
+"""Limit on remembered peers; each incarnation counts separately."""
 
 _DOUBLINGS_MAX = 16
 
 SETTLED_S = 1.0
-"""A session that was lost sooner does not end what was the matter before: else two that cannot bear each
-other would dial on and on, without a pause, as long as both live."""
+"""A shorter connection does not reset the backoff, or two incompatible peers would redial in a tight loop."""
 
 
 @dataclass(slots=True)
@@ -31,22 +29,11 @@ class _Trouble:
     error: SessionRefusedError | None
     until_s: float
     begun_s: float = 0.0
-    """When the session began that there is, if there is no error."""
+    """When the current connection was established; valid if `error` is None."""
 
 
 class Redials:
-    """What is known of peers with which there is no session.
-
-    Parameters
-    ----------
-    limits : SocketLimits
-    rng : random.Random
-
-    Attributes
-    ----------
-    n_dials : int
-        How many dials were made in all.
-    """
+    """Tracks connection failures per peer. The transport counts its dials in `n_dials`."""
 
     def __init__(self, limits: SocketLimits, rng: random.Random) -> None:
         self.n_dials = 0
@@ -55,17 +42,17 @@ class Redials:
         self._troubles: dict[ProcessId, _Trouble] = {}
 
     def error_of(self, peer: ProcessId) -> SessionRefusedError | None:
-        """Say why the last attempt came to nothing; None if there was none, or it succeeded."""
+        """Return why the last attempt failed; None if it succeeded or there was none."""
         trouble = self._troubles.get(peer)
         return trouble.error if trouble is not None else None
 
     def is_denied(self, peer: ProcessId, now_s: float) -> bool:
-        """Whether dialling is of no use yet."""
+        """Return whether a permanent refusal still suppresses dialling."""
         error = self.error_of(peer)
         return error is not None and error.is_permanent and now_s < self._troubles[peer].until_s
 
     def pause_s(self, peer: ProcessId) -> float:
-        """Give how long to wait before the next dial."""
+        """Return the delay before the next dial."""
         trouble = self._troubles.get(peer)
         if trouble is None:
             return 0.0
@@ -73,7 +60,7 @@ class Redials:
         return self._rng.uniform(0.0, min(grown, self._limits.redial_s_max))
 
     def fail(self, peer: ProcessId, cause: Cause, now_s: float) -> None:
-        """Take that a dial came to nothing, or that a session was lost."""
+        """Record a failed dial or a lost connection."""
         known = self._troubles.pop(peer, None)
         is_settled = known is None or (known.error is None and now_s - known.begun_s >= SETTLED_S)
         n_failures = 1 if known is None or is_settled else known.n_failures + 1
@@ -85,11 +72,11 @@ class Redials:
             del self._troubles[next(iter(self._troubles))]
 
     def succeed(self, peer: ProcessId, now_s: float) -> None:
-        """Take that there is a session."""
+        """Record an established connection."""
         known = self._troubles.get(peer)
         if known is not None:
             known.error, known.begun_s = None, now_s
 
     def try_all_again(self) -> None:
-        """Forget what was of no use: this process has changed."""
+        """Forget all failures; new credentials may have removed their cause."""
         self._troubles.clear()

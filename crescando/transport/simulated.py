@@ -1,12 +1,13 @@
-"""A network under one seed and virtual time, behind the transport contract.
+"""The simulator's virtual clock and its deterministic network with fault injection.
 
-Rules of the file: every delay comes from the seeded source; a session is FIFO
-in each direction and loses nothing while it lasts; a fault ends sessions,
-holds messages or delays them, and never reorders or invents any. Two faults go
-beyond that, as the world does: of a *half-open* session one end or both do not
-know that it is over, and a *repeat* lets what arrived last in one session
-arrive once more at the begin of the next. With `codec` every message crosses as
-bytes, so that no two processes share an object.
+Invariants:
+
+- Every delay comes from the seeded generator.
+- An open connection is FIFO and lossless in each direction. Faults close connections or delay messages; they
+  never reorder or invent any.
+- There are two exceptions. A *half-open* connection drops messages while one or both ends consider it open. A
+  *repeat* delivers the last messages of one connection again at the start of the next.
+- With a codec, every message is serialised, so that no two processes share an object.
 """
 
 from __future__ import annotations
@@ -25,36 +26,34 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True, eq=False)
 class Event:
-    """Something that will happen at a virtual time; ties happen in order of scheduling."""
+    """A callback scheduled in virtual time. Ties run in scheduling order."""
 
     callback: Callable[[], None]
     is_cancelled: bool = False
 
     def cancel(self) -> None:
-        """Call it off."""
         self.is_cancelled = True
 
 
 class VirtualTime:
-    """The clock and agenda of a simulated world."""
+    """The clock and timer queue of a simulation."""
 
     def __init__(self) -> None:
         self._now_s = 0.0
-        # Tuples, since heaps compare often and tuples compare fast; no two have one order.
+        # Tuples compare fast, and the unique sequence number breaks ties.
         self._agenda: list[tuple[float, int, Event]] = []
         self._order = 0
         self.n_events = 0
 
     def now_s(self) -> float:
-        """Give the virtual time."""
         return self._now_s
 
     def call_soon(self, callback: Callable[[], None]) -> Event:
-        """Call back after what is due now."""
+        """Schedule a callback after those that are already due."""
         return self.call_at(self._now_s, callback)
 
     def call_at(self, when_s: float, callback: Callable[[], None]) -> Event:
-        """Call back at a virtual time, or now if it has passed."""
+        """Schedule a callback at a virtual time, or now if that has passed."""
         self._order += 1
         event = Event(callback)
         now_s = self._now_s
@@ -62,14 +61,7 @@ class VirtualTime:
         return event
 
     def run_until(self, until_s: float, *, events_max: int | None = None) -> None:
-        """Let everything happen that is due up to a time, and stand there.
-
-        Parameters
-        ----------
-        until_s : float
-        events_max : int, optional
-            Stop early once so many events have happened since the beginning.
-        """
+        """Run callbacks and advance the clock to `until_s`, unless `n_events` reaches `events_max`."""
         agenda, next_of = self._agenda, heapq.heappop
         while agenda and agenda[0][0] <= until_s:
             if events_max is not None and self.n_events >= events_max:
@@ -85,14 +77,9 @@ class VirtualTime:
 
 @dataclass(slots=True)
 class NetworkFaults:
-    """What ails the network now. Directed pairs, so that partitions may be asymmetric.
+    """The active faults, by (sender, receiver), so that partitions can be asymmetric.
 
-    Attributes
-    ----------
-    cut : set of (ProcessId, ProcessId)
-        Nothing gets from the first to the second; messages are held.
-    slow : dict of (ProcessId, ProcessId) to float
-        Factor on the delay.
+    Messages on a `cut` link are held back. `slow` multiplies a link's delay.
     """
 
     cut: set[tuple[ProcessId, ProcessId]] = field(default_factory=set)
@@ -100,7 +87,7 @@ class NetworkFaults:
 
 
 class SimulatedChannel(Channel):
-    """One end of a simulated session."""
+    """One end of a simulated connection."""
 
     def __init__(self, network: SimulatedNetwork, owner: ProcessId, peer: ProcessId, *, asked: bool) -> None:
         self.peer = peer
@@ -137,17 +124,16 @@ class SimulatedChannel(Channel):
         self.network.dispatch(self, read)
 
     def begin(self, endpoint: Endpoint) -> None:
-        """Let this end learn of its session."""
+        """Notify this end that the connection is open."""
         self.is_known = True
         endpoint.opened(self)
 
     def take(self, endpoint: Endpoint, message: Any) -> None:
-        """Let a message arrive here."""
         self.arrived.append(message)
         endpoint.received(self, message)
 
     def taking(self, message: Any) -> Callable[[Endpoint], None]:
-        """Give the arrival of a message here, as an event."""
+        """Return a callback that delivers a message to this end."""
         return lambda endpoint: self.take(endpoint, message)
 
     def close(self) -> None:
@@ -155,27 +141,23 @@ class SimulatedChannel(Channel):
 
 
 class SimulatedNetwork(Transport):
-    """Carries the sessions of simulated processes.
+    """The transport of simulated processes.
 
     Parameters
     ----------
-    time : VirtualTime
-    rng : random.Random
-        Source of every delay.
     delay_s : tuple of float
-        Least and greatest delay of one message on a healthy link.
-    codec : tuple of callable, optional
-        Through which every message goes: an encoder, and what gives the decoder of a
-        sender's messages to a receiver, or None if they have nothing to say to one another.
+        Minimum and maximum delay of a message on a healthy link.
+    codec : Codec, optional
+        Encodes and decodes every message.
     keep_arrived : int
-        How many of the last messages of a session `repeat` may let arrive again.
+        How many of a connection's last messages `repeat` can deliver again.
     queue_bytes : int
-        Unread bytes in one direction above which a session is closed.
+        Unread bytes in one direction above which a connection is closed.
 
     Attributes
     ----------
-    witness : callable or None
-        Called with the sender, the receiver and each message sent, to count or record it.
+    on_send : callable or None
+        Observes every message, with its sender and receiver.
     """
 
     def __init__(
@@ -226,17 +208,17 @@ class SimulatedNetwork(Transport):
 
     @property
     def unread_bytes(self) -> int:
-        """What all open sessions have on their way, in bytes."""
+        """Bytes in flight on all open connections."""
         return sum(end.unread_bytes for known in self._channels.values() for end in known.values())
 
-    # What faults do.
+    # Fault injection.
 
     def stall(self, process: ProcessId) -> None:
-        """Let a process read nothing until it is woken; what arrives fills its sessions."""
+        """Stop delivering to a process until `wake`; its connections fill up meanwhile."""
         self._stalled.setdefault(process, [])
 
     def wake(self, process: ProcessId) -> None:
-        """Let a process read again, first what came meanwhile."""
+        """Resume delivery to a stalled process, starting with its backlog."""
         for event in self._stalled.pop(process, ()):
             self._when_read(process, event)
 
@@ -247,7 +229,7 @@ class SimulatedNetwork(Transport):
             event()
 
     def reset(self, process: ProcessId, peer: ProcessId) -> bool:
-        """End the session of two processes, if they have one."""
+        """Close the connection between two processes; return whether there was one."""
         channel = self._channels.get(process, {}).get(peer)
         if channel is None:
             return False
@@ -255,14 +237,14 @@ class SimulatedNetwork(Transport):
         return True
 
     def sessions(self) -> list[tuple[ProcessId, ProcessId]]:
-        """Give every open session once."""
+        """Return each open connection once."""
         return [(p, q) for p, known in self._channels.items() for q in known if p < q]
 
     def half_open(self, process: ProcessId, peer: ProcessId, *, both: bool) -> Callable[[], None] | None:
-        """Let a session die unnoticed: `process` takes it for open, and `peer` too if `both`.
+        """Break a connection without notifying `process`, nor `peer` if `both`; messages sent on it are lost.
 
-        What is sent on it vanishes. Gives what tells the ends at last, as a
-        transport's signs of life do; None if there is no such session.
+        Return a callback that notifies the ends, as a keepalive timeout would, or None if there is no
+        connection.
         """
         near = self._channels.get(process, {}).get(peer)
         far = self._channels.get(peer, {}).get(process)
@@ -274,12 +256,9 @@ class SimulatedNetwork(Transport):
         return lambda: self.end(near)
 
     def repeat(self, process: ProcessId, peer: ProcessId, which: Callable[[Any], bool]) -> bool:
-        """End a session; the next one begins with what `peer` sent last and has arrived already.
+        """Close a connection, and start the next with duplicates of the last messages from `peer`.
 
-        Parameters
-        ----------
-        which : callable
-            Says which messages may arrive twice.
+        Only messages that satisfy `predicate` are repeated. Return False, and do nothing, if there are none.
         """
         channel = self._channels.get(process, {}).get(peer)
         again = [message for message in channel.arrived if which(message)] if channel is not None else []
@@ -290,12 +269,9 @@ class SimulatedNetwork(Transport):
         return True
 
     def heal(self, *, resets: bool, cut: Collection[tuple[ProcessId, ProcessId]] | None = None) -> None:
-        """End faults; what was held arrives, or its session ends instead.
+        """Repair the links in `cut`, or clear all faults if it is None.
 
-        Parameters
-        ----------
-        cut : collection of (ProcessId, ProcessId), optional
-            Only these pairs are joined again; everything that ails the network otherwise.
+        Held messages are then delivered, or their connections are closed if `resets`.
         """
         if cut is None:
             self.faults.cut.clear()
@@ -313,10 +289,10 @@ class SimulatedNetwork(Transport):
             for event in held:
                 self.dispatch(channel, event)
 
-    # Carrying.
+    # Delivery.
 
     def carry(self, channel: SimulatedChannel, message: Any) -> Any:
-        """Give the message as the receiver will see it."""
+        """Return the message as the receiver will see it."""
         self.n_messages += 1
         if self._codec is None:
             return message
@@ -326,13 +302,13 @@ class SimulatedNetwork(Transport):
         return decode(encode(message))
 
     def weigh(self, message: Any) -> int:
-        """Give what a message weighs; one that goes to many is weighed once."""
+        """Return a message's size, computed once for a message sent to several peers in a row."""
         if message is not self._weighed:
             self._weighed, self._weight = message, weight_of(message)
         return self._weight
 
     def dispatch(self, near: SimulatedChannel, event: Callable[[Endpoint], None]) -> None:
-        """Let something arrive at the other end, after everything sent before."""
+        """Schedule an event at the other end, after everything sent before it."""
         far = near.other
         assert far is not None
         if (near.owner, near.peer) in self.faults.cut:
@@ -344,7 +320,7 @@ class SimulatedNetwork(Transport):
         self.time.call_at(near.arrives_s, partial(self._reach, far, event))
 
     def end(self, channel: SimulatedChannel) -> None:
-        """End a session; each end learns of it after a delay of its own."""
+        """Close a connection; each end is notified after its own delay."""
         for end in (channel, channel.other):
             if end is not None and end.is_open:
                 self._end(end)
@@ -364,13 +340,13 @@ class SimulatedNetwork(Transport):
             if channel.is_known:
                 endpoint.closed(channel)
             elif channel.asked:
-                # It ended before this end learned of it; whoever asked for it waits for an answer.
+                # It closed before `opened` was called, and the initiator still awaits a result.
                 endpoint.refused(channel.peer)
 
         return lambda: self._when_read(channel.owner, tell)
 
     def _reach(self, channel: SimulatedChannel, event: Callable[[Endpoint], None]) -> None:
-        """Let something arrive at an end, or be there when its process reads again."""
+        """Deliver an event now, or when the stalled process wakes."""
         if self._stalled and channel.owner in self._stalled:
             self._stalled[channel.owner].append(partial(self._arrive, channel, event))
         else:
@@ -390,7 +366,7 @@ class SimulatedNetwork(Transport):
             return
         stale = self._channels[peer].get(process)
         if stale is not None:
-            # The peer has not noticed that the session before is over.
+            # The peer has not noticed that the previous connection is broken.
             self.end(stale)
         near = SimulatedChannel(self, process, peer, asked=True)
         far = SimulatedChannel(self, peer, process, asked=False)

@@ -1,18 +1,17 @@
-"""Sessions over TCP or Unix sockets, with mutual TLS 1.3 if there are credentials.
+"""The transport over TCP or Unix sockets, with mutual TLS 1.3 if there are credentials.
 
-A session is one connection, begun by a handshake of three frames: the dialling
-side says who it is and whom it wants (hello), the answering side takes it
-(welcome) or not (refuse), the dialling side confirms. Only a confirmed session
-is one, at either end, so a dial that was given up in between never ends a good
-session. Two processes that dial each other at once keep the dial of the lesser
-name. Somebody who dials anew has lost the session that the other end may still
-believe in: the new one replaces it.
+Each pair of processes uses one connection, and all local processes share the listening sockets. The handshake
+has three frames: the dialler sends HELLO, the listener replies WELCOME or REFUSE, and the dialler sends
+CONFIRM.
 
-Rules of the file: an identity is checked, on both sides, before anything is told
-to an endpoint; until then frames are short, time is limited, and so is the
-number of those who have proven nothing. A session ends with the certificate
-that began it. Every process attached here is reached through the same listening
-sockets.
+Invariants:
+
+- The listener opens a channel only on CONFIRM, so an abandoned dial never displaces a working connection.
+- A confirmed connection replaces an existing one, which the dialler has evidently lost.
+- If two processes dial each other at once, the dial of the one with the lower name wins.
+- Both sides check the peer's identity before notifying an endpoint. Until then, frame size, handshake time
+  and the number of connections are limited.
+- A connection closes when either of its certificates expires.
 """
 
 from __future__ import annotations
@@ -68,33 +67,11 @@ _NOTHING: tuple[Any, bytes] = object(), b""
 
 
 class SocketTransport(NetworkTransport):
-    """Carries the sessions of the processes of one operating-system process.
+    """Manages the socket connections of one operating-system process.
 
-    Parameters
-    ----------
-    loop : asyncio.AbstractEventLoop
-        In whose thread everything happens.
-    codec : Codec
-    locate : callable
-    cluster : str, optional
-        Whose processes these are; others get no session.
-    limits : SocketLimits, optional
-    credentials : Credentials, optional
-        Without them nothing is encrypted and nobody's identity is proven.
-    rng : random.Random, optional
-        Draws the pauses before a peer is dialled anew.
-    plugins : tuple of Plugin, optional
-        Compared in the handshake with those of the same kinds that the peer names.
-
-    Attributes
-    ----------
-    audit : Audit
-        Counts, and writes down, who was turned away.
-
-    Raises
-    ------
-    CredentialsError
-        If the certificate is of another cluster.
+    The parameters are those of `NetworkContext`. Without credentials, nothing is encrypted and identities are
+    not verified. `rng` randomises reconnect delays. Raises `CredentialsError` if the certificate is for
+    another cluster.
     """
 
     def __init__(
@@ -122,7 +99,7 @@ class SocketTransport(NetworkTransport):
         self._endpoints: dict[ProcessId, Endpoint] = {}
         self._channels: dict[ProcessId, dict[ProcessId, SocketChannel]] = {}
         self._dials: dict[Pair, Dial] = {}
-        self._welcomed: dict[Pair, Link] = {}
+        self._welcomed: dict[Pair, Link] = {}  # Incoming handshakes that await CONFIRM.
         self._links: dict[Connection, Link] = {}
         self._gate: Gate[Connection] = Gate(
             min(self.limits.half_open_max, files_max() // HALF_OPEN_PART),
@@ -160,26 +137,20 @@ class SocketTransport(NetworkTransport):
 
     @property
     def n_half_open(self) -> int:
-        """How many connections have not become a session."""
+        """The number of incoming connections that are not established."""
         return len(self._gate)
 
     @property
     def n_dials(self) -> int:
-        """How many connections were asked for in all."""
+        """The number of outgoing connection attempts so far."""
         return self._redials.n_dials
 
     def error_of(self, peer: ProcessId) -> SessionRefusedError | None:
-        """Say why there is no session with a peer; None if there is, or nobody asked for one."""
+        """Return why the last connection to a peer failed; None if it is open or was never requested."""
         return self._redials.error_of(peer)
 
     async def ask(self, address: Address) -> tuple[ProcessId, ...]:
-        """Ask which processes are reached at an address.
-
-        Raises
-        ------
-        SessionRefusedError
-            If nobody answers there who may be believed.
-        """
+        """Return the authenticated processes at an address, or raise `SessionRefusedError`."""
         link = Link(None, 0, self._loop.create_future())
         assert link.question is not None
         try:
@@ -208,7 +179,7 @@ class SocketTransport(NetworkTransport):
         return address
 
     def close(self) -> None:
-        """Listen no more and end every session, without a word to anybody here."""
+        """Stop listening and close every connection, without notifying local endpoints."""
         for server in self._servers:
             server.close()
         self._servers.clear()
@@ -275,7 +246,7 @@ class SocketTransport(NetworkTransport):
         dial = self._dials[pair] = Dial(None, timer)
         if pair not in self._welcomed:
             dial.task = self._loop.create_task(self._dial(pair, dial))
-        # Else the peer's own dial is half done; if it comes to nothing, so does this.
+        # Otherwise the peer's dial is in progress, and this request shares its outcome.
 
     async def _dial(self, pair: Pair, dial: Dial) -> None:
         if pause_s := self._redials.pause_s(pair[1]):
@@ -304,7 +275,7 @@ class SocketTransport(NetworkTransport):
     def _refuse(self, pair: Pair, cause: Cause) -> None:
         if self._give_up(pair):
             self._redials.fail(pair[1], cause, self._loop.time())
-            # Of the others the core that asked makes what it likes; this one somebody must mend.
+            # The caller handles transient failures; a permanent one needs an operator.
             level = logging.WARNING if cause.is_permanent else logging.DEBUG
             logger.log(level, "%s could not connect to %s: %s", *pair, cause.text)
             self._tell_refused(pair)
@@ -315,7 +286,7 @@ class SocketTransport(NetworkTransport):
             endpoint.refused(pair[1])
 
     def _give_up(self, pair: Pair) -> bool:
-        """End a dial that has not become a session; says whether there was one."""
+        """Cancel a pending dial; return whether there was one."""
         dial = self._dials.pop(pair, None)
         if dial is None:
             return False
@@ -326,7 +297,7 @@ class SocketTransport(NetworkTransport):
             dial.task.cancel()
         return True
 
-    # Connections.
+    # Connections, and the `ConnectionHandler` callbacks.
 
     def _accept(self) -> Connection:
         link = Link(None, 0)
@@ -372,7 +343,7 @@ class SocketTransport(NetworkTransport):
             self._turn_down(link, Refusal(fault, is_permanent=True))
 
     def _prove(self, link: Link) -> str:
-        """Take what the peer has proven; says why that is not enough, if it is not."""
+        """Verify the peer and record its certificate; return the reason to refuse it, or an empty string."""
         try:
             fault = self.check_peer(link.connection.raw_socket)
         except Exception as error:  # noqa: BLE001
@@ -387,7 +358,7 @@ class SocketTransport(NetworkTransport):
         if ssl_object.selected_alpn_protocol() != PROTOCOL_NAME:
             return "the peer does not use the crescando protocol"
         if all(identity.cluster != self.cluster for identity in certificate.identities):
-            # Whose certificate it ought to be is known later; whose it cannot be, now.
+            # The peer has not named its process yet; a placeholder suffices for the error message.
             nobody = ProcessId("any", "process")
             return certificate.fault_of(self.cluster, nobody)
         link.ends_s = min(link.ends_s, certificate.expires_s)
@@ -458,7 +429,7 @@ class SocketTransport(NetworkTransport):
         self._unsent.append(connection)
 
     def flush(self) -> None:
-        # What is remembered to be encoded once is remembered for one turn: it may be large.
+        # Release the cached encoding, which may be large.
         self._encoded = _NOTHING
         unsent, self._unsent = self._unsent, []
         for connection in unsent:
@@ -467,7 +438,7 @@ class SocketTransport(NetworkTransport):
     # The handshake.
 
     def _say(self, connection: Connection, kind: FrameKind, body: bytes = b"") -> None:
-        """Send a word of a handshake, which no turn of anybody's goes with."""
+        """Send a control frame immediately, because no flush by the driver follows it."""
         connection.send(kind, body)
         self.flush()
 
@@ -504,11 +475,11 @@ class SocketTransport(NetworkTransport):
             self._say(link.connection, FrameKind.WELCOME, encode_word(welcome))
 
     def _fullness(self, link: Link, pair: Pair) -> str:
-        """Take a place for a session; says why there is none, if there is none."""
+        """Count a connection towards the limits; return the reason to refuse it, or an empty string."""
         peer = pair[1]
         holder = link.certificate.identities if link.certificate is not None else (peer.role, peer.node)
         is_client = peer.role == CLIENT
-        # Whoever dials anew has lost a session that is still counted here: this one is instead of it.
+        # A redial replaces a connection that is still counted, so it is exempt.
         if not (pair in self._welcomed or peer in self._channels[pair[0]]):
             full = self._places.fault_of(holder, f"{peer.role}/{peer.node}", is_client=is_client)
             if full:
@@ -517,7 +488,7 @@ class SocketTransport(NetworkTransport):
         return ""
 
     def _decoder_of(self, link: Link, peer: ProcessId, owner: ProcessId) -> Decode | None:
-        """Give what decodes a peer's messages, by its role and the right that it has proven."""
+        """Return the decoder for the peer's role and privileges; None if it may not send to `owner`."""
         certificate = link.certificate
         denial = "" if certificate is None else certificate.right_fault_of(self.cluster, peer)
         return self._decoder_for(peer, owner, denial)
@@ -528,7 +499,7 @@ class SocketTransport(NetworkTransport):
         self._turn_down(link, refusal)
 
     def _turn_down(self, link: Link, refusal: Refusal) -> None:
-        """Refuse a session, on whichever side it was asked for, and let the peer know why."""
+        """Refuse an incoming or outgoing connection, and send the peer the reason."""
         told = Refusal(refusal.reason[:REASON_CHARACTERS_MAX], refusal.is_permanent, refusal.is_crossed)
         link.connection.send(FrameKind.REFUSE, encode_word(told))
         link.connection.part(refusal.reason, is_permanent=refusal.is_permanent)
@@ -556,7 +527,7 @@ class SocketTransport(NetworkTransport):
 
     def _on_refuse(self, link: Link, refusal: Refusal) -> None:
         if refusal.is_crossed and link.dialled is not None and link.channel is None:
-            # The other side's dial goes on and answers this one; the timer bounds the wait.
+            # The peer's dial will satisfy this request; the timer bounds the wait.
             self._dials[link.dialled].link = link.pair = None
         reason = refusal.reason[:REASON_CHARACTERS_MAX]
         shown = reason if reason.isprintable() else ascii(reason)
@@ -595,7 +566,7 @@ class SocketTransport(NetworkTransport):
         self._tending.start()
         endpoint.opened(channel)
 
-    # Who is there.
+    # Looking up the processes at an address.
 
     def _on_who(self, link: Link, who: Who) -> None:
         if who.cluster != self.cluster:
@@ -615,16 +586,16 @@ class SocketTransport(NetworkTransport):
         if link.question is not None and not link.question.done():
             link.question.set_result(here.processes)
 
-    # What channels need.
+    # Callbacks for channels.
 
     def _encoded_once(self, message: Any) -> bytes:
-        """Give a message's bytes; what is sent to several peers in a row is encoded once."""
+        """Encode a message, only once if it is sent to several peers in a row."""
         if self._encoded[0] is not message:
             self._encoded = message, self._encode(message)
         return self._encoded[1]
 
     def _forget(self, channel: SocketChannel) -> None:
-        """Take a session that is over off the list."""
+        """Unregister a closed channel."""
         channel.is_open = False
         channels = self._channels.get(channel.owner)
         if channels is not None and channels.get(channel.peer) is channel:

@@ -1,8 +1,7 @@
-"""Sessions as time passes: who is silent, whose certificate has expired, what files have changed.
+"""Periodic checks of established connections: keepalives, idle timeouts, certificate expiry and reload.
 
-Rules of the file: a session is ended for a reason that is told, and for nothing
-that happened while this process did not run itself. The monotonic clock decides
-about silence, the calendar's clock about certificates only.
+Idle time is measured on the monotonic clock and excludes pauses of this process. The wall clock is used only
+for certificates.
 """
 
 from __future__ import annotations
@@ -22,28 +21,17 @@ from crescando.transport.link import Link
 logger = logging.getLogger(__name__)
 
 RENEWAL_S = 60.0
-"""Within how long after a change of credentials every session is begun anew."""
+"""After credentials change, every connection is closed within this time, so that it is verified again."""
 
 _LOOKS = 3
-"""Looks without a sign of life after which a session is over; the first asks for one."""
+"""Checks per idle timeout; the first that finds a connection idle sends a ping."""
 
 
 class Tending:
-    """Looks after the sessions of a transport, now and then.
+    """Runs the checks for one socket transport on a timer.
 
-    Parameters
-    ----------
-    loop : asyncio.AbstractEventLoop
-    limits : SocketLimits
-    rng : random.Random
-        Draws when a session is begun anew, so that not all are at once.
-    credentials : Credentials or None
-    links : callable
-        Gives all connections, those without a session too.
-    probe : callable
-        Asks the peer of a session for a sign of life.
-    renewed : callable
-        Called when other credentials are used from now on.
+    `links` returns all connections, `ping` sends a keepalive request, and `on_reload` is called when new
+    credentials take effect.
     """
 
     def __init__(
@@ -69,14 +57,13 @@ class Tending:
         self._warned = ""
 
     def start(self) -> None:
-        """Look after a while, if nobody does so already."""
+        """Schedule the next check, unless one is scheduled."""
         if self._timer is None:
             interval_s = min(self._limits.idle_s / _LOOKS, self._limits.refresh_s)
             due_s = self._loop.time() + interval_s
             self._timer = self._loop.call_at(due_s, self._look_again, due_s)
 
     def stop(self) -> None:
-        """Look no more."""
         if self._timer is not None:
             self._timer.cancel()
             self._timer = None
@@ -87,19 +74,13 @@ class Tending:
         self.look(due_s)
 
     def look(self, due_s: float) -> None:
-        """Look now.
-
-        Parameters
-        ----------
-        due_s : float
-            When this was to be done.
-        """
+        """Run the checks that were scheduled for `due_s`."""
         now_s, today_s = self._loop.time(), time.time()
         if self._credentials is not None and now_s - self.refreshed_s >= self._limits.refresh_s:
             self.refreshed_s = now_s
             self._refresh(self._credentials, today_s)
         for link in [link for link in self._links() if link.channel is not None]:
-            # While this process did not run, it did not listen either.
+            # A late timer means that this process was paused, which must not count against the peer.
             link.heard_s += now_s - due_s
             self._look_at(link, now_s, today_s)
 
@@ -113,7 +94,7 @@ class Tending:
             logger.warning("the certificate %s expires in %s; renew it", certificate.serial, left)
 
     def _renew(self, credentials: Credentials, today_s: float) -> None:
-        """Have every session begun anew with the credentials there are now, little by little."""
+        """Give each connection a random expiry, so that they reconnect gradually; denied peers expire now."""
         self._renewed()
         for link in self._links():
             left_s = link.ends_s - today_s

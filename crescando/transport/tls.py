@@ -1,11 +1,10 @@
-"""TLS of one connection, apart from how its bytes travel: plain bytes and sealed bytes, in and out.
+"""TLS for one connection, over memory buffers and without I/O.
 
-The event loop's own TLS asks OpenSSL for a quarter of a megabyte at each
-receive, which makes the C library map and unmap memory every time; that alone
-costs more than everything done here. Memory is asked for by the record.
+This replaces the event loop's TLS, which requests 256 KiB from OpenSSL on each read. That makes the C library
+map and unmap memory every time, which costs more than all the work done here. This module allocates per
+record.
 
-Rules of the file: nothing is received before the handshake is over; whatever a
-call leaves to be sent is taken with `outgoing` before anything else happens.
+After `handshake` or `receive`, the caller must send the result of `outgoing` before any other call.
 """
 
 from __future__ import annotations
@@ -14,29 +13,16 @@ import contextlib
 import ssl
 
 RECORD_BYTES = 16384
-"""The most that one TLS record holds."""
+"""The maximum payload of a TLS record."""
 
 _ANY_NAME = "crescando"
-"""Names are checked by the transport, against the certificate; this one only has to be there."""
+"""A placeholder server name; the transport checks the names in the certificate itself."""
 
 
 class TlsStream:
-    """One side of a TLS session.
+    """One side of a TLS connection.
 
-    Parameters
-    ----------
-    context : ssl.SSLContext
-    is_server : bool
-        Whether this side answers; the other one begins.
-
-    Attributes
-    ----------
-    ssl_object : ssl.SSLObject
-        Knows the peer's certificate once the handshake is over.
-    is_ready : bool
-        Whether the handshake is over: from then on bytes can be sealed.
-    is_over : bool
-        Whether the peer has said that nothing more comes.
+    `is_ready` is set when the handshake is complete, and `is_eof` when the peer has sent close_notify.
     """
 
     def __init__(self, context: ssl.SSLContext, *, is_server: bool) -> None:
@@ -51,13 +37,7 @@ class TlsStream:
         self.is_over = False
 
     def shake(self) -> None:
-        """Go on with the handshake, as far as what was received allows.
-
-        Raises
-        ------
-        ssl.SSLError
-            If it fails; `outgoing` then tells the peer why.
-        """
+        """Advance the handshake. On `ssl.SSLError`, `outgoing` returns the alert for the peer."""
         try:
             self.ssl_object.do_handshake()
         except ssl.SSLWantReadError:
@@ -65,13 +45,7 @@ class TlsStream:
         self.is_ready = True
 
     def receive(self, data: bytes) -> bytes:
-        """Take sealed bytes; give the plain ones that are complete, perhaps none.
-
-        Raises
-        ------
-        ssl.SSLError
-            If the bytes are not what the peer has sealed, or the handshake fails.
-        """
+        """Decrypt received bytes and return the available plaintext, or raise `ssl.SSLError`."""
         self._incoming.write(data)
         if not self.is_ready:
             self.shake()
@@ -87,29 +61,28 @@ class TlsStream:
                     break
                 pieces.append(piece)
         except ssl.SSLWantReadError:
-            # A record that is not complete, or none of the application's.
+            # An incomplete record, or one without application data.
             pass
         return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
     def seal(self, data: bytes | memoryview) -> bytes:
-        """Give what to send so that the peer receives `data`."""
         write = self.ssl_object.write
         n_sealed = write(data)
         if n_sealed < len(data):
-            # One record is sealed at a time.
+            # OpenSSL may encrypt only one record per call.
             rest = memoryview(data)
             while n_sealed < len(data):
                 n_sealed += write(rest[n_sealed:])
         return self._outgoing.read()
 
     def outgoing(self) -> bytes:
-        """Give what the handshake, or the session itself, has to send; perhaps nothing."""
+        """Return the pending handshake records and alerts, if any."""
         return self._outgoing.read() if self._outgoing.pending else b""
 
     def end(self) -> bytes:
-        """Give what tells the peer that nothing more comes."""
+        """Return the close_notify alert to send."""
         if self.is_ready:
-            # The peer's own end is not waited for.
+            # Do not wait for the peer's close_notify.
             with contextlib.suppress(ssl.SSLError):
                 self.ssl_object.unwrap()
         return self.outgoing()
