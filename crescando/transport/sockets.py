@@ -409,7 +409,7 @@ class SocketTransport(NetworkTransport):
             kind = RemoteProtocolError if cause.is_permanent else ConnectionError
             link.question.set_exception(kind(cause.text))
         if link.is_answered and cause not in DISCONNECTS:
-            who = f"{link.pair[1]}" if link.pair is not None else "somebody"
+            who = f"{link.pair[1]}" if link.pair is not None else "an unidentified peer"
             if link.is_routine_close:
                 logger.debug("ended the handshake with %s: %s", who, cause.text)
             else:
