@@ -143,7 +143,7 @@ class DurableStartup:
         )
 
     def _gone(self, states: dict[str, Startup]) -> set[str]:
-        """Return the nodes that do not respond and that any responding node was told not to wait for."""
+        """Return the nodes that do not respond and that any responding node lists in ``without``."""
         return {node for state in states.values() for node in state.without if node not in states}
 
     async def _poll(self, asking: Asking, nodes: Iterable[str], restart: str = "") -> dict[str, Startup]:

@@ -94,7 +94,7 @@ class Tending:
             logger.warning("the certificate %s expires in %s; renew it", certificate.serial, left)
 
     def _renew(self, credentials: Credentials, today_s: float) -> None:
-        """Give each connection a random expiry, so that they reconnect gradually; denied peers expire now."""
+        """Expire connections at random times, so that peers reconnect gradually; denied ones at once."""
         self._renewed()
         for link in self._links():
             left_s = link.ends_s - today_s
