@@ -60,6 +60,8 @@ MOVED: dict[str, tuple[str, ...]] = {
     "client.sizes": ("client.binder.sizes",),
     "client.slot": ("client.expressions.parameters",),
     "client.stretches": ("client.futures.slices",),
+    "client.sql.grammar": ("client.expressions.grammar",),
+    "client.sql.type_names": ("client.expressions.type_names",),
     "client.template": ("client.binder.template",),
     "client.textual": ("client.binder.arguments",),
     "client.tickets": ("client.bulk.tickets",),

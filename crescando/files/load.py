@@ -30,9 +30,9 @@ from crescando.client.bulk.tickets import LoadOutcome, LoadRuleName
 from crescando.client.data.arrow import arrow_table
 from crescando.client.data.intake import take_in
 from crescando.client.execution.handles import ControlHandle
+from crescando.client.expressions.type_names import read_type
 from crescando.client.futures.workers import Workers
 from crescando.client.sql.tokens import Cursor, Scanner
-from crescando.client.sql.type_names import read_type
 from crescando.client.store import Session
 from crescando.client.table import Table
 from crescando.errors import (

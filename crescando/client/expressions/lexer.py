@@ -1,40 +1,25 @@
-"""Tokens of predicate text, checked before any parser sees them.
+"""The SQL tokenizer, shared by statements and by the expression strings of the table API.
 
-Rules of the file: only the characters and words that the dialect has get
-through, each token knows where it stood, and sizes and nesting are bounded, so
-that the parser behind can neither be led into other statements nor be kept
-busy. It never sees a name that means something to it, nor any text: columns are
-handed on in quotes, functions, types and placeholders under names of ours,
-constant texts as numbers.
+It bounds the size of its input before any parser runs. `sql.tokens.Scanner` and `parser.ExpressionLexer`
+supply the limits, and read long lists of constants as single tokens.
 """
 
 from __future__ import annotations
 
 import re
-from bisect import bisect_right
-from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from decimal import Decimal
-from itertools import pairwise
-from typing import TypeVar
+from typing import Any, ClassVar
 
-from crescando.client.data.constant import Numeral
-from crescando.errors import PredicateError
-
-T = TypeVar("T")
-
-LENGTH_MAX = 64 * 1024
-"""Characters of one text; longer lists belong into a bound parameter."""
-
-TOKENS_MAX = 1_000
-"""Tokens of one text, where a list of constants after IN is one: the parser takes some 10 µs for each,
-and a scan some 20 µs for what each of them says."""
+from crescando.client.data.constant import AssumedUtc, Numeral, parse_date, parse_datetime
+from crescando.client.expressions.expression import Placeholder
+from crescando.errors import NotSupportedError, PredicateError, SqlError, StatementError
 
 NUMBER_MAX = 1_100
-"""Characters of one number; the longest float written out in full has some 1,080."""
+"""Maximum characters in a number. The longest float has about 1,080 when written in full."""
 
 NESTING_MAX = 32
-"""Parentheses, CASE and prefix operators inside each other; the parser needs some twenty frames a level."""
+"""Maximum nesting of parentheses, CASE and prefix operators. sqlglot uses about 20 stack frames per level."""
 
 # fmt: off
 KEYWORDS = frozenset({
@@ -42,150 +27,132 @@ KEYWORDS = frozenset({
     "is", "like", "not", "null", "or", "then", "timestamp", "true", "unknown", "when",
 })
 # fmt: on
-
-TYPES = {
-    "bool": "bool",
-    "boolean": "bool",
-    "int8": "int8",
-    "tinyint": "int8",
-    "int16": "int16",
-    "smallint": "int16",
-    "int32": "int32",
-    "int": "int32",
-    "integer": "int32",
-    "int64": "int64",
-    "bigint": "int64",
-    "decimal": "decimal",
-    "numeric": "decimal",
-    "float32": "float32",
-    "real": "float32",
-    "float64": "float64",
-    "double": "float64",
-    "float": "float64",
-    "string": "string",
-    "text": "string",
-    "varchar": "string",
-    "date": "date",
-    "timestamp": "timestamp",
-    "timestamp_ntz": "timestamp_ntz",
-    "timestamptz": "timestamp",
-}
-"""What may stand after AS in a CAST, and the type it names."""
+"""The keywords of scalar expressions."""
 
 COMPARISONS = frozenset({"=", "==", "<>", "!=", "<", "<=", ">", ">="})
 
+SPACE = r"(?:[\s\ufeff]++|--[^\r\n]*+|/\*(?:[^*]++|\*(?!/))*+\*/)"
+STRING = r"'(?:[^']++|'')*+'"
+QUOTED = r'"(?:[^"]++|"")++"'
+NUMBER = r"(?>(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+)(?:[eE][+-]?[0-9]+)?)(?![\w.])"
+TYPED = rf"(?i:x|(?:date|timestamp|timestamptz)\s*+){STRING}"
+PARAMETER = r"(?:[?$][1-9][0-9]{0,6}|\?|:[^\W\d]\w*+)(?![0-9])"
+
 _TOKEN = re.compile(
-    r"""
-    (?P<space>\s+)
-  | (?P<string>'(?:[^']|'')*')
-  | (?P<quoted>"(?:[^"\n]|"")+")
-  | (?P<number>(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)?)
-  | (?P<named>(?<!:):[A-Za-z_]\w*)
-  | (?P<positional>\?)
-  | (?P<word>[^\W\d]\w*)
-  | (?P<operator><>|<=|>=|==|!=|\|\||::|[-+*/%=<>(),])
-    """,
-    re.VERBOSE,
+    rf"{SPACE}*+(?:(?P<string>{STRING})|(?P<quoted>{QUOTED})|(?P<number>{NUMBER})|(?P<typed>{TYPED})"
+    rf"|(?P<parameter>{PARAMETER})|(?P<word>[^\W\d]\w*)|(?P<end>(?:;{SPACE}*+)*+\Z)"
+    r"|(?P<operator>(?!/\*|//|<<|>>|->)(?:<>|<=|>=|==|!=|\|\||::|[-+*/%=<>(),.]))|(?P<other>/\*|//|<<|>>|->|.))"
 )
 
-_ITEM = r"""
-    (?: [-+]?(?:\d+(?:\.\d*)?|\.\d+)(?:[eE][+-]?\d+)? | '(?:[^']|'')*+' | (?i:null|true|false) ) (?=\s*[,)])
-"""
-_LIST = re.compile(rf"\s*+(?P<list>\(\s*+{_ITEM}(?:\s*+,\s*+{_ITEM})*+\s*+\))", re.VERBOSE)
-"""Constants in parentheses, which need no parser."""
-
-_EACH = re.compile(_ITEM, re.VERBOSE)
-
-_HINTS: tuple[tuple[str, str], ...] = (
-    ("--", "comments are not supported in expressions"),
-    ("/*", "comments are not supported in expressions"),
-    ("&&", "write AND"),
-    ("&", "write AND (the & operator belongs to Python expressions)"),
-    ("|", "write OR (the | operator belongs to Python expressions)"),
-    ("~", "write NOT (the ~ operator belongs to Python expressions)"),
-    ("//", "write floor(a / b), or use Python expressions"),
-    (";", "remove the semicolon"),
-    ("'", "the string literal has no closing quote"),
-    ('"', "the quoted name has no closing quote"),
-    ("!", "write NOT or <>"),
-    ("$", "write ? or :name for a parameter"),
-    ("@", "write ? or :name for a parameter"),
-    ("`", 'quote names as "name"'),
-    ("[", 'quote names as "name", and write lists as (a, b)'),
-    (".", "qualified names are not supported; write the column name alone"),
-)
+_WORDS = {"null": None, "true": True, "false": False}
+_PROBLEMS = {
+    ";": "only one statement can run per call; send the others separately",
+    "'": "the string literal has no closing quote",
+    '"': "the quoted name is empty or has no closing quote",
+    "/*": "the comment has no closing */",
+    "`": 'backticks are not supported; quote names as "name"',
+    "[": 'brackets are not supported; quote names as "name", and write lists as (a, b)',
+    **dict.fromkeys("$@:?", "write a parameter as ?, :name or $1"),
+    **dict.fromkeys("0123456789", "the number is malformed"),
+    **{op: f"the operator {op} is not supported" for op in ("<<", ">>", "->", "^", "#")},
+    **{
+        op: f"the operator {op} is not supported; write {fix}"
+        for op, fix in {"&": "AND", "|": "OR", "~": "NOT", "!": "NOT or <>", "//": "floor(a / b)"}.items()
+    },
+}
 
 
 @dataclass(slots=True)
 class Token:
-    """One token: its class, its text and where it stood."""
+    """A token, with its offset in the source string."""
 
     kind: str
+    """A group name of `_TOKEN`; ``constants`` for a list read as one token; ``keyword`` from `syntax`."""
     text: str
     start: int
 
     def is_word(self, *words: str) -> bool:
-        """Say whether it is one of these keywords, in any case."""
+        """Return whether the token is one of these lower-case words, in any case."""
         return self.kind == "word" and self.text.lower() in words
 
 
-def tokenize(text: str) -> list[Token]:
-    """Cut a text into tokens, without white space.
+class Lexer:
+    """Tokenizes a string on construction, or raises `SqlError`.
 
-    Raises
-    ------
-    PredicateError
-        With the position of the first fault.
+    Attributes
+    ----------
+    tokens : list of Token
+        The last one has the kind ``end``.
+    values : dict
+        By offset, the value of each token of the kind ``typed``, ``parameter`` or ``constants``.
+    keys : dict
+        The index of each parameter's position or name.
     """
-    if not isinstance(text, str):
-        raise PredicateError(f"a predicate must be a str or an expression, not {text!r}")
-    if len(text) > LENGTH_MAX:
-        raise PredicateError(
-            f"the expression has {len(text)} characters, above the limit of {LENGTH_MAX}; "
-            "pass long lists as one bound parameter",
-            text,
-            LENGTH_MAX,
-        )
-    tokens: list[Token] = []
-    at = 0
-    while at < len(text):
-        found = None
-        if tokens and tokens[-1].is_word("in"):
-            found = _LIST.match(text, at)
-        if found is None and not text.startswith(("--", "/*", "//"), at):
-            found = _TOKEN.match(text, at)
-        if found is None:
-            raise PredicateError(_hint(text, at), text, at)
-        kind = str(found.lastgroup)
-        if kind != "space":
-            tokens.append(Token(kind, found.group(kind), found.start(kind)))
-        at = found.end()
-        if len(tokens) > TOKENS_MAX:
-            break
-    if not tokens:
-        raise PredicateError("the expression is empty", text, 0)
-    _check_neighbours(tokens, text)
-    _check_nesting(tokens, text)
-    if len(tokens) > TOKENS_MAX:
-        raise PredicateError(
-            f"the expression has more than {TOKENS_MAX} tokens; "
-            "use IN for a list of constants, or build long predicates with col()",
-            text,
-            tokens[-1].start,
-        )
-    return tokens
+
+    tokens_max: ClassVar[int]
+
+    def __init__(self, text: str, first_positional: int = 0) -> None:
+        self.text = text
+        self.tokens: list[Token] = []
+        self.values: dict[int, Any] = {}
+        self.keys: dict[int | str, int] = {}
+        self._first_positional = first_positional
+        self._style = ""
+        at = depth = 0
+        while found := _TOKEN.match(text, at):
+            kind = str(found.lastgroup)
+            if kind == "end":
+                self.tokens.append(Token(kind, "", at))
+                return
+            token = Token(kind, found[kind], found.start(kind))
+            if kind == "other":
+                raise SqlError(_PROBLEMS.get(token.text, f"unexpected {token.text!r}"), text, token.start)
+            if len(self.tokens) >= self.tokens_max:
+                raise self._too_many_tokens(token)
+            self.tokens.append(token)
+            if kind in ("typed", "parameter"):
+                self.values[token.start] = self._value(token.text, token.start)
+            depth += (token.text == "(") - (token.text == ")")
+            at = self._read_constants(token, depth, found.end())
+
+    def _too_many_tokens(self, token: Token) -> SqlError:
+        """Return the error for the first token above `tokens_max`."""
+        raise NotImplementedError
+
+    def _read_constants(self, previous: Token, depth: int, start: int) -> int:
+        """Read any list of constants at `start` that may bypass sqlglot; return the offset to resume at."""
+        raise NotImplementedError
+
+    def _add_constants(self, start: int, value: object) -> None:
+        start = self.text.index("(", start)
+        self.tokens.append(Token("constants", "(…)", start))
+        self.values[start] = value
+
+    def _value(self, text: str, at: int) -> Any:
+        try:
+            if text[0] == "'":
+                return text[1:-1].replace("''", "'")
+            if text[0] in "?:$":
+                return self._parameter(text)
+            if text[-1] == "'":
+                return typed_literal(text)
+            return _WORDS[text.casefold()] if text[0].isalpha() else number(text)
+        except StatementError as error:
+            raise SqlError(str(error), self.text, at) from None
+
+    def _parameter(self, text: str) -> Placeholder:
+        style = text if text == "?" else ":name" if text[0] == ":" else "$1"
+        if self._style not in ("", style):
+            raise StatementError(f"use either {self._style} or {style} for parameters, not both")
+        self._style = style
+        position = self._first_positional + len(self.keys)
+        key: int | str = position if text == "?" else text[1:] if text[0] == ":" else int(text[1:]) - 1
+        self.keys.setdefault(key, len(self.keys))
+        return Placeholder(key)
 
 
 def number(text: str) -> int | float:
-    """Give the number that a token stands for.
-
-    Without point and exponent it is an integer; with a point only, it is exact beside decimals.
-
-    Raises
-    ------
-    PredicateError
-        If it is written with more than `NUMBER_MAX` characters.
-    """
+    """Return the value of a numeric literal: an int, a float if it has an exponent, or else a `Numeral`."""
     if len(text) > NUMBER_MAX:
         raise PredicateError(f"a number can have at most {NUMBER_MAX} characters, not {len(text)}")
     digits = text[1:] if text[0] in "+-" else text
@@ -194,217 +161,69 @@ def number(text: str) -> int | float:
     return float(text) if "e" in text.lower() else Numeral(Decimal(text))
 
 
-def listed(text: str) -> tuple[int | float | str | bool | None, ...]:
-    """Give the constants of a list token.
-
-    Raises
-    ------
-    PredicateError
-        As `number`.
-    """
-    return tuple(map(_constant, _EACH.findall(text)))
-
-
-def _constant(text: str) -> int | float | str | bool | None:
-    if text[0] == "'":
-        return text[1:-1].replace("''", "'")
-    word = text.lower()
-    return _WORDS[word] if word in _WORDS else number(text)
-
-
-_WORDS: dict[str, bool | None] = {"null": None, "true": True, "false": False}
-
-
-def _hint(text: str, at: int) -> str:
-    for start, hint in _HINTS:
-        if text.startswith(start, at):
-            return f"unexpected {start!r}: {hint}"
-    return f"unexpected {text[at]!r}"
-
-
-def _check_neighbours(tokens: Sequence[Token], text: str) -> None:
-    for left, right in pairwise(tokens):
-        values = ("string", "number", "named", "positional", "quoted", "list")
-        if left.kind in values and right.kind in values:
-            raise PredicateError("an operator or comma is missing", text, right.start)
-        if (left.text in ("(", ",") and right.text == ",") or (left.text == "," and right.text == ")"):
-            raise PredicateError("unexpected comma", text, right.start)
-        if left.kind == "number" and right.kind == "word" and right.start == left.start + len(left.text):
-            raise PredicateError("unexpected character after a number", text, right.start)
-
-
-def _check_nesting(tokens: Sequence[Token], text: str) -> None:
-    depth = prefixes = 0
-    for token in tokens:
-        # A run of NOT or of signs nests like parentheses do.
-        prefixes = prefixes + 1 if token.is_word("not") or token.text in ("-", "+") else 0
-        if token.text == "(" or token.is_word("case"):
-            depth += 1
-        elif token.text == ")" or token.is_word("end"):
-            depth -= 1
-        if max(depth + prefixes, 0) > NESTING_MAX:
-            raise PredicateError(
-                f"the expression is nested more than {NESTING_MAX} levels deep", text, token.start
-            )
-        if depth < 0:
-            raise PredicateError(f"unmatched {token.text!r}", text, token.start)
-
-
-def check_chains(tokens: Sequence[Token], text: str) -> None:
-    """Refuse ``a < b < c``, which SQL dialects read differently.
-
-    Raises
-    ------
-    PredicateError
-        With the position of the second comparison.
-    """
-    compared = [False]
-    betweens = [0]
-    for token in tokens:
-        if token.text == "(" or token.is_word("case"):
-            compared.append(False)
-            betweens.append(0)
-        elif (token.text == ")" or token.is_word("end")) and len(compared) > 1:
-            compared.pop()
-            betweens.pop()
-        elif token.is_word("and") and betweens[-1]:
-            betweens[-1] -= 1
-        elif token.is_word("and", "or", "when", "then", "else", "is") or token.text == ",":
-            compared[-1] = False
-        elif (
-            token.text in COMPARISONS
-            or token.is_word("in", "like", "between")
-            or (token.kind, token.text) == ("keyword", "ilike")
-        ):
-            if compared[-1]:
-                raise PredicateError(
-                    "comparisons cannot be chained; join them with AND, or put one in parentheses",
-                    text,
-                    token.start,
-                )
-            compared[-1] = True
-            betweens[-1] += token.is_word("between")
-
-
-@dataclass(frozen=True, slots=True)
-class Source:
-    """Tokens written out for the parser, with the way back to the user's text.
-
-    Attributes
-    ----------
-    text : str
-        What the parser reads.
-    original : str
-    keys : tuple
-        Placeholder n of `text`, named ``p<n>``, is the user's ``keys[n]``.
-    strings : tuple of str
-        The constant text written as ``'n'`` in `text` is ``strings[n]``.
-    lists : tuple of tuple
-        The constants of the list written as ``(:l<n>)`` in `text` are ``lists[n]``.
-    """
-
-    text: str
-    original: str
-    keys: tuple[int | str, ...]
-    strings: tuple[str, ...]
-    lists: tuple[tuple[int | float | str | bool | None, ...], ...]
-    _written: tuple[int, ...]
-    _stood: tuple[int, ...]
-
-    def position(self, written: int) -> int:
-        """Give the offset in the user's text of an offset in `text`."""
-        index = bisect_right(self._written, written) - 1
-        return self._stood[max(index, 0)]
-
-
-def write_out(tokens: Sequence[Token], original: str, first_positional: int = 0) -> Source:
-    """Write tokens for the parser.
-
-    Parameters
-    ----------
-    tokens : sequence of Token
-    original : str
-        The text they come from.
-    first_positional : int
-        Number of the first ``?``.
-
-    Raises
-    ------
-    PredicateError
-        If ``?`` and ``:name`` are mixed.
-    """
-    keys: list[int | str] = []
-    strings: list[str] = []
-    lists: list[tuple[int | float | str | bool | None, ...]] = []
-    pieces: list[str] = []
-    written: list[int] = []
-    length = 0
-    for index, token in enumerate(tokens):
-        piece = token.text
-        if token.kind in ("named", "positional"):
-            is_named = token.kind == "named"
-            if keys and is_named is not isinstance(keys[0], str):
-                raise PredicateError("use either ? or :name for parameters, not both", original, token.start)
-            keys.append(piece[1:] if is_named else first_positional + len(keys))
-            piece = f":p{len(keys) - 1}"
-        elif token.kind == "string":
-            strings.append(piece[1:-1].replace("''", "'"))
-            piece = f"'{len(strings) - 1}'"
-        elif token.kind == "list":
-            lists.append(_at(token, original, listed))
-            piece = f"(:l{len(lists) - 1})"
-        elif token.kind == "number":
-            _at(token, original, number)
-        elif token.kind == "quoted":
-            piece = f'"{QUOTED}{piece[1:]}'
-        elif token.kind == "word":
-            piece = _word(tokens, index, original)
-        pieces.append(piece)
-        written.append(length)
-        length += len(piece) + 1
-    stood = tuple(token.start for token in tokens)
-    return Source(
-        " ".join(pieces), original, tuple(keys), tuple(strings), tuple(lists), tuple(written), stood
-    )
-
-
-def _at(token: Token, original: str, read: Callable[[str], T]) -> T:
-    """Read a token; what is wrong with it is told with its position."""
+def typed_literal(text: str) -> object:
+    """Return the value of a DATE, TIMESTAMP or bytes literal."""
+    body = text[text.index("'") + 1 : -1]
+    if text[0] in "dD":
+        return parse_date(body)
+    if text[0] in "tT":
+        moment = parse_datetime(body)
+        return moment if moment.tzinfo else AssumedUtc.of(moment)
     try:
-        return read(token.text)
-    except PredicateError as error:
-        raise PredicateError(error.message, original, token.start) from None
+        return bytes.fromhex(body)
+    except ValueError:
+        raise StatementError("a bytes literal takes pairs of hexadecimal digits: x'00ff'") from None
 
 
-FUNCTION, TYPE = "fn_", "type_"
-"""What the names of functions and types begin with in front of the parser."""
+def unquoted(token: Token) -> str:
+    """Return a token's string without its quotes."""
+    if token.kind not in ("string", "quoted"):
+        return token.text
+    return token.text[1:-1].replace(2 * token.text[0], token.text[0])
 
 
-QUOTED = "="
-"""Marks the names that the user quoted, since the parser receives all names in quotes."""
+def syntax_error(text: str, token: Token, hint: str = "") -> SqlError:
+    """Return the error for an unexpected token."""
+    where = "at the end of the statement" if token.kind == "end" else f"at or near {token.text[:40]!r}"
+    return SqlError(f"syntax error {where}" + (hint and f": {hint}"), text, token.start)
 
 
-def _word(tokens: Sequence[Token], index: int, original: str) -> str:
-    """Write out a keyword as it is, a type or function under our name, and a column in quotes."""
-    token = tokens[index]
-    word = token.text.lower()
-    previous = tokens[index - 1] if index else None
-    following = tokens[index + 1] if index + 1 < len(tokens) else None
-    if previous is not None and (previous.is_word("as") or previous.text == "::"):
-        if word not in TYPES:
-            known = ", ".join(dict.fromkeys(TYPES.values()))
-            raise PredicateError(
-                f"{token.text!r} is not a type; the types are {known}", original, token.start
-            )
-        return TYPE + TYPES[word]
-    if word in ("date", "timestamp"):
-        # A typed constant, or else a column or function of this name.
-        is_keyword = following is not None and following.kind == "string"
-    else:
-        is_keyword = word in KEYWORDS
-    if is_keyword:
-        return word
-    if following is not None and following.text == "(":
-        return FUNCTION + word
-    in_extract = index >= 2 and tokens[index - 1].text == "(" and tokens[index - 2].is_word("extract")
-    return word if in_extract else f'"{token.text}"'
+class Cursor:
+    """Reads tokens from left to right. It never moves past the last one."""
+
+    def __init__(self, text: str, tokens: list[Token]) -> None:
+        self.text = text
+        self.tokens = tokens
+        self.at = 0
+
+    def peek(self, ahead: int = 0) -> Token:
+        """Return a token without consuming it."""
+        return self.tokens[min(self.at + ahead, len(self.tokens) - 1)]
+
+    def take(self) -> Token:
+        """Consume one token."""
+        token = self.peek()
+        self.at += token.kind != "end"
+        return token
+
+    def accept(self, phrase: str) -> bool:
+        """Consume the lower-case words and operators of `phrase` if they come next."""
+        words = phrase.split()
+        if [token.text.lower() for token in self.tokens[self.at : self.at + len(words)]] != words:
+            return False
+        self.at += len(words)
+        return True
+
+    def expect(self, phrase: str) -> None:
+        """Consume `phrase`, or raise a syntax error."""
+        if not self.accept(phrase):
+            raise self.error(f"expected {phrase.upper()}")
+
+    def error(self, hint: str = "") -> SqlError:
+        """Return a syntax error at the next token."""
+        return syntax_error(self.text, self.peek(), hint)
+
+    def unsupported(self, what: str, hint: str = "") -> NotSupportedError:
+        """Return the refusal of a feature that begins at the next token."""
+        message = f"{what} is not supported" + (hint and f"; {hint}")
+        return NotSupportedError(message, self.text, self.peek().start)

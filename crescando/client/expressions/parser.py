@@ -1,15 +1,18 @@
-"""Text in, expressions out: WHERE predicates, SET lists and output columns.
+"""Parses the expression strings of the table API: predicates, SET lists and output columns.
 
-Rules of the file: text becomes a tree here and travels no further; constants
-in it end up as parameters like any others. Parsing is the work of sqlglot,
-imported on first use, behind the lexer's checks in front and an allow-list
-behind (`crescando.client.expressions.translate`). Text that is refused says where.
+They use the tokenizer, tree builder and translator of SQL statements, with these differences:
+
+- The limits are lower, and errors are plain `PredicateError`.
+- Comments, qualified names, numbered parameters and chained comparisons are rejected.
+- Only `lexer.KEYWORDS` are reserved, so a column named ``order`` needs no quotes. There are no subqueries.
+- `grammar.check` is more lenient.
 """
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
-from functools import cache, lru_cache
+from functools import lru_cache
 from typing import Any
 
 from crescando.client.expressions.expression import (
@@ -22,27 +25,89 @@ from crescando.client.expressions.expression import (
     Placeholder,
     resolve,
 )
-from crescando.client.expressions.lexer import Source, Token, check_chains, tokenize, write_out
+from crescando.client.expressions.grammar import check
+from crescando.client.expressions.lexer import NUMBER, QUOTED, STRING, Lexer, Token, unquoted
 from crescando.client.expressions.parameters import bindings, placeholders
-from crescando.client.expressions.precedence import grouped
-from crescando.client.expressions.syntax import rewritten
 from crescando.client.expressions.translate import Translator
-from crescando.client.futures.promise import lock_of_process
-from crescando.errors import PredicateError
+from crescando.client.expressions.tree import Parsed, TreeBuilder
+from crescando.errors import PredicateError, SqlError
 
-_import_lock = lock_of_process()
+LENGTH_MAX = 64 * 1024
+"""Maximum characters in an expression string. A longer list belongs in a parameter."""
+
+TOKENS_MAX = 1_000
+"""Maximum tokens in an expression string. Each costs about 10 µs to parse and 20 µs in a scan."""
+
+_CONSTANT = re.compile(rf"[-+]?{NUMBER}|{STRING}|(?i:null|true|false)".replace("[0-9]", r"\d"))
+_LIST = re.compile(rf"\s*+\(\s*+(?:{_CONSTANT.pattern})(?:\s*+,\s*+(?:{_CONSTANT.pattern}))*+\s*+\)")
+_ERROR_PREFIX = re.compile(r"(?i:date|timestamp)\s*+(?=')|(?:[0-9.]++(?:[eE][+-]?[0-9]++)?+(?=\w))?")
+"""Skipped by a tokenizer error's position, to point at a literal's string or the letter after a number."""
+
+_STATEMENT_ONLY = {
+    "--": "comments are not supported in expressions",
+    "/*": "comments are not supported in expressions",
+    ";": "remove the semicolon",
+    ".": "qualified names are not supported; write the column name alone",
+    # The arguments of a call are parsed separately, so explicit numbers could collide with those of ``?``.
+    **dict.fromkeys("$?", "write ? or :name for a parameter"),
+}
+_FIND_STATEMENT_ONLY = re.compile(
+    rf"""{STRING}|{QUOTED}|['"].*|{NUMBER}|\w++|(--|/\*|[;.$]|\?(?=\d))""", re.DOTALL
+)
 
 
-@cache
-def load_sqlglot() -> None:
-    """Import sqlglot and what its first parse imports; call this before importing any part of it.
+class ExpressionLexer(Lexer):
+    """Tokenizes an expression string. A list of literals after IN becomes one token."""
 
-    Its modules import each other, so concurrent first imports can leave them partly initialised for good.
-    """
-    with _import_lock:
-        import sqlglot
+    tokens_max = TOKENS_MAX
 
-        sqlglot.parse_one("1")
+    def __init__(self, text: str, first_positional: int = 0) -> None:
+        if not isinstance(text, str):
+            raise PredicateError(f"a predicate must be a str or an expression, not {text!r}")
+        if len(text) > LENGTH_MAX:
+            raise PredicateError(
+                f"the expression has {len(text)} characters, above the limit of {LENGTH_MAX}; "
+                "pass long lists as one bound parameter",
+                text,
+                LENGTH_MAX,
+            )
+        for found in _FIND_STATEMENT_ONLY.finditer(text):
+            if found[1]:
+                raise PredicateError(
+                    f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start()
+                )
+        try:
+            super().__init__(text, first_positional)
+        except SqlError as error:
+            prefix = _ERROR_PREFIX.match(text, error.position or 0)
+            assert prefix is not None
+            raise PredicateError(error.message, text, prefix.end()) from None
+        self.tokens.pop()
+        if not self.tokens:
+            raise PredicateError("the expression is empty", text, 0)
+
+    def _too_many_tokens(self, token: Token) -> SqlError:
+        check(self.text, self.tokens, is_statement=False)  # Deep nesting is the more specific error.
+        fix = "use IN for a list of constants, or build long predicates with col()"
+        return SqlError(f"the expression has more than {TOKENS_MAX} tokens; {fix}", self.text, token.start)
+
+    def _read_constants(self, previous: Token, depth: int, start: int) -> int:
+        if not previous.is_word("in") or not (found := _LIST.match(self.text, start)):
+            return start
+        items = _CONSTANT.finditer(self.text, start, found.end())
+        self._add_constants(start, tuple(self._value(item[0], item.start()) for item in items))
+        return found.end()
+
+    def parse(self, tokens: list[Token]) -> Expr:
+        """Return the expression that some of `tokens` form."""
+        try:
+            tree = TreeBuilder(self, [*tokens, Token("end", "", len(self.text))], is_statement=False).tree()
+            return Translator(Parsed(self.text, tree, tuple(self.keys))).expression(tree)
+        except SqlError as error:
+            message = error.message.replace("end of the statement", "end of the expression")
+            raise PredicateError(message, self.text, error.position) from None
+        except RecursionError:
+            raise PredicateError("the expression is nested too deeply", self.text, 0) from None
 
 
 @lru_cache(maxsize=4096)
@@ -67,7 +132,8 @@ def parse_where(text: str, first_positional: int = 0) -> Expr:
     >>> parse_where("origin = ? AND dep_delay > 60")
     (col('origin') == param(0)) & (col('dep_delay') > 60)
     """
-    return _parse(tokenize(text), text, first_positional)
+    lexer = ExpressionLexer(text, first_positional)
+    return lexer.parse(lexer.tokens)
 
 
 def parse_expression(text: str, params: Sequence[object] | Mapping[str, object] = ()) -> Expr:
@@ -93,13 +159,12 @@ def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, 
         As `parse_where`.
     """
     assignments: list[tuple[str, Expr]] = []
-    n_positional = 0
-    for tokens in _split(tokenize(text), text):
+    lexer = ExpressionLexer(text)
+    for tokens in _split(lexer.tokens, text):
         if len(tokens) < 3 or tokens[0].kind not in ("word", "quoted") or tokens[1].text != "=":
             raise PredicateError("SET must be a list of column = expression", text, tokens[0].start)
-        target = (Identifier if tokens[0].kind == "word" else ColumnName)(_name(tokens[0]))
-        assignments.append((resolve(target, names), _parse(tokens[2:], text, n_positional)))
-        n_positional += sum(token.kind == "positional" for token in tokens)
+        target = (Identifier if tokens[0].kind == "word" else ColumnName)(unquoted(tokens[0]))
+        assignments.append((resolve(target, names), lexer.parse(tokens[2:])))
     return tuple(assignments)
 
 
@@ -112,10 +177,11 @@ def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
     PredicateError
         As `parse_where`.
     """
-    tokens = tokenize(text)
+    lexer = ExpressionLexer(text, first_positional)
+    tokens = lexer.tokens
     if len(tokens) > 2 and tokens[-2].is_word("as") and tokens[-1].kind in ("word", "quoted"):
-        return _name(tokens[-1]), _parse(tokens[:-2], text, first_positional)
-    return text, _parse(tokens, text, first_positional)
+        return unquoted(tokens[-1]), lexer.parse(tokens[:-2])
+    return text, lexer.parse(tokens)
 
 
 def substitute(expression: Expr, params: Sequence[object] | Mapping[str, object]) -> Expr:
@@ -163,43 +229,3 @@ def _split(tokens: Sequence[Token], text: str) -> list[list[Token]]:
         if not item:
             raise PredicateError("the list has an extra comma", text, tokens[-1].start)
     return items
-
-
-def _name(token: Token) -> str:
-    return token.text if token.kind == "word" else token.text[1:-1].replace('""', '"')
-
-
-def _parse(tokens: Sequence[Token], text: str, first_positional: int) -> Expr:
-    tokens = grouped(rewritten(tokens), is_statement=False)
-    check_chains(tokens, text)
-    source = write_out(tokens, text, first_positional)
-    try:
-        return Translator(source).expression(_tree(source))
-    except RecursionError:
-        raise PredicateError("the expression is nested too deeply", text, 0) from None
-
-
-def _tree(source: Source) -> Any:
-    load_sqlglot()
-    import sqlglot
-    from sqlglot import expressions
-    from sqlglot.errors import ParseError, SqlglotError
-
-    try:
-        return sqlglot.parse_one(source.text, into=expressions.Condition)
-    except ParseError as error:
-        found = error.errors[0] if error.errors else {}
-        description = str(found.get("description") or "syntax error")
-        # The parser names its own classes for what is missing; users know none of them.
-        if description.startswith("Required keyword"):
-            description = "an operand or keyword is missing"
-        at = int(found.get("col") or 1) - len(str(found.get("highlight") or " "))
-        raise PredicateError(
-            _first_lower(description), source.original, source.position(max(at, 0))
-        ) from error
-    except SqlglotError as error:
-        raise PredicateError("syntax error", source.original, 0) from error
-
-
-def _first_lower(text: str) -> str:
-    return text[:1].lower() + text[1:]

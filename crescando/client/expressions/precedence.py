@@ -1,6 +1,7 @@
 """Gives IS the precedence that it has in PostgreSQL: below the comparisons and above NOT.
 
-sqlglot binds IS more tightly than a comparison, so its operands are put in parentheses first.
+sqlglot binds IS more tightly than a comparison, so its operands are put in parentheses first. The same
+pass rejects chained comparisons in expression strings, where ``0 < a < 1`` would be read as Python.
 """
 
 from __future__ import annotations
@@ -10,6 +11,7 @@ from dataclasses import dataclass
 
 from crescando.client.expressions.lexer import COMPARISONS, Token
 from crescando.client.expressions.syntax import ends_operand
+from crescando.errors import SqlError
 
 _TESTS = frozenset({"is", "isnull", "notnull"})
 _RANGES = frozenset({"in", "like", "ilike", "between"})
@@ -38,13 +40,15 @@ class _Level:
     is_distinct_on: bool = False
 
 
-def grouped(tokens: Sequence[Token], *, is_statement: bool) -> list[Token]:
+def grouped(text: str, tokens: Sequence[Token], *, is_statement: bool) -> list[Token]:
     """Return the tokens with parentheses around each operand of IS that contains a comparison."""
     words = [_word(tokens, at) for at in range(len(tokens))]
+    if not is_statement:
+        words = ["" if token.is_word("ilike") else word for token, word in zip(tokens, words, strict=True)]
     for at in range(1, len(words) - 1):
         if words[at] == "not" and words[at + 1] == "null" and words[at - 1] not in _CLAUSES:
             words[at] = "notnull" if ends_operand(tokens[at - 1]) else "not"
-    if _TESTS.isdisjoint(words):
+    if is_statement and _TESTS.isdisjoint(words):
         return list(tokens)
     result: list[Token] = []
     levels = [_Level(0)]
@@ -84,6 +88,9 @@ def grouped(tokens: Sequence[Token], *, is_statement: bool) -> list[Token]:
             level.clause = word if is_clause else level.clause
             level.awaits_assignment = level.clause == "set" and word in ("set", ",")
         elif word in COMPARISONS or word in _RANGES:
+            if level.has_comparison and not is_statement:
+                problem = "comparisons cannot be chained; join them with AND, or put one in parentheses"
+                raise SqlError(problem, text, token.start)
             level.has_comparison = True
             level.n_betweens += word == "between"
         elif (before, word) == ("distinct", "from"):

@@ -1,18 +1,16 @@
-"""From the parser's tree to an expression, by an allow-list.
+"""Translates a sqlglot tree into an `Expr`, for statements and expression strings alike.
 
-Rules of the file: a node is translated only if its class is listed *and* all
-its arguments are understood; everything else is refused with its position, so
-that a newer parser can add syntax but never meaning. SQL's ``/`` is the
-dividing of SQL (two integers give an integer), unlike Python's.
+A node is translated only if its class is listed and all its arguments are understood. Anything else is
+rejected with its position, so a newer sqlglot cannot change the meaning of a string. SQL's ``/`` truncates
+for two integers, unlike Python's.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from crescando.client.data.constant import AssumedUtc, parse_date, parse_datetime
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.exact import fold
 from crescando.client.expressions.expression import (
@@ -27,27 +25,47 @@ from crescando.client.expressions.expression import (
     connect,
 )
 from crescando.client.expressions.interval import interval, parse_interval
-from crescando.client.expressions.lexer import FUNCTION, QUOTED, TYPE, Source, number
+from crescando.client.expressions.lexer import number
+from crescando.client.expressions.tree import Node as Node
+from crescando.client.expressions.tree import Parsed
 from crescando.engine.statement.functions import EXTRACT_FIELDS, OPERATORS
-from crescando.errors import PredicateError, SpecError, TypeMismatchError
+from crescando.errors import PredicateError
 from crescando.schema import DataType
 
-Node = Any
-"""A sqlglot expression; its types change between releases."""
+AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
+
+COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
+
+_CLAUSE_NAMES = {
+    "alternative": "OR with a conflict action",
+    "catalog": "a schema name",
+    "columns": "a list of column aliases",
+    "connect": "CONNECT BY",
+    "constraint": "ON CONSTRAINT",
+    "db": "a schema name",
+    "duplicate": "ON DUPLICATE KEY",
+    "except_": "EXCLUDE or EXCEPT",
+    "group": "GROUP BY",
+    "index_predicate": "WHERE before DO",
+    "joins": "JOIN",
+    "laterals": "LATERAL",
+    "locks": "FOR UPDATE or FOR SHARE",
+    "order": "ORDER BY",
+    "pivots": "PIVOT or UNPIVOT",
+    "sample": "TABLESAMPLE",
+    "tables": "a table name before FROM",
+    "windows": "WINDOW",
+}
+"""SQL names of sqlglot's arguments, where they differ."""
 
 _BINARY = {
-    "EQ": "=",
-    "NEQ": "<>",
-    "LT": "<",
-    "LTE": "<=",
-    "GT": ">",
-    "GTE": ">=",
-    "Add": "+",
-    "Sub": "-",
-    "Mul": "*",
-    "Mod": "%",
-    "Div": "div",
-    "DPipe": "concat",
+    **COMPARISONS,
+    "add": "+",
+    "sub": "-",
+    "mul": "*",
+    "mod": "%",
+    "div": "div",
+    "dpipe": "concat",
 }
 
 # fmt: off
@@ -115,30 +133,41 @@ _FUNCTIONS: dict[str, tuple[int, int, Callable[..., Expr]]] = {
 }
 
 
+def only(parsed: Parsed, node: Node, *understood: str) -> None:
+    """Refuse, by name, any argument of `node` that the caller does not handle."""
+    for name, value in node.args.items():
+        if name not in understood and value:
+            clause = _CLAUSE_NAMES.get(name) or name.replace("_", " ").strip().upper()
+            owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
+            first = value[0] if isinstance(value, list) else value
+            raise parsed.error(
+                first if hasattr(first, "walk") else node, f"{clause} is not supported {owner}"
+            )
+
+
+def name_of(parsed: Parsed, node: Node) -> ColumnName:
+    """Return an identifier in the form that `resolve` takes."""
+    if node.key != "identifier":
+        raise parsed.error(node, "expected a name")
+    return ColumnName(node.this, is_quoted=True) if node.quoted else Identifier(node.this)
+
+
 class Translator:
-    """Translates one parsed text.
+    """Translates scalar expressions. Subclasses resolve columns, and add aggregates and subqueries."""
 
-    Parameters
-    ----------
-    source : Source
-        The text that was parsed, for positions and placeholders.
-    """
+    _misplaced_aggregate = "{0}() is an aggregate; write aggregate(x=agg.{0}(...)), and x for the call"
 
-    def __init__(self, source: Source) -> None:
-        self._source = source
+    def __init__(self, parsed: Parsed) -> None:
+        self.parsed = parsed
 
     def expression(self, node: Node) -> Expr:
-        """Give a node as an expression.
-
-        Raises
-        ------
-        PredicateError
-            With the position of what is not offered.
-        """
-        name = type(node).__name__
+        """Return a node as an expression, or raise `SqlError`."""
+        name = node.key
         if name in _BINARY:
-            # Flags of the parser's own: it writes the same text whatever they say.
+            # sqlglot sets "typed" and "safe" from its own dialect, not from the input.
             self._only(node, "this", "expression", "typed", "safe")
+            if name in COMPARISONS and node.this.key == "tuple":
+                return self._row_comparison(COMPARISONS[name], node.this, node.expression)
             op, left, right = _BINARY[name], self.expression(node.this), self.expression(node.expression)
             if isinstance(left, Literal) and isinstance(right, Literal):
                 folded = fold(op, left.value, right.value)
@@ -153,14 +182,14 @@ class Translator:
     # Logic.
     def _logic(self, node: Node) -> Expr:
         """Walk down the left spine of a chain, which may be thousands long."""
-        kind = type(node)
+        key = node.key
         terms: list[Expr] = []
-        while type(node) is kind:
+        while node.key == key:
             self._only(node, "this", "expression")
             terms.append(self.expression(node.expression))
             node = node.this
         terms.append(self.expression(node))
-        return connect("and" if kind.__name__ == "And" else "or", *reversed(terms))
+        return connect(key, *reversed(terms))
 
     def _not(self, node: Node) -> Expr:
         self._only(node, "this")
@@ -171,12 +200,23 @@ class Translator:
         return self.expression(node.this)
 
     # Predicates.
+    def _row_comparison(self, op: str, left: Node, right: Node) -> Expr:
+        if right.key != "tuple" or not 0 < len(left.expressions) == len(right.expressions):
+            raise self._refusal(right, "a row can only be compared with a row of as many values")
+        pairs = list(zip(*(map(self.expression, row.expressions) for row in (left, right)), strict=True))
+        if op in ("=", "<>"):
+            return connect("and" if op == "=" else "or", *(call(op, *pair) for pair in pairs))
+        result = call(op, *pairs.pop())
+        for pair in reversed(pairs):
+            result = call(op[0], *pair) | (call("=", *pair) & result)
+        return result
+
     def _is(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
         tested, what = self.expression(node.this), node.expression
-        if type(what).__name__ == "Null":
+        if what.key == "null":
             return tested.is_null()
-        if type(what).__name__ == "Boolean":
+        if what.key == "boolean":
             return tested.is_true() if what.this else tested.is_false()
         raise self._refusal(node, "IS tests for NULL, TRUE, FALSE or UNKNOWN; use = or IS NOT DISTINCT FROM")
 
@@ -188,11 +228,11 @@ class Translator:
     def _distinct(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
         same = self.expression(node.this).is_not_distinct_from(self.expression(node.expression))
-        return same if type(node).__name__ == "NullSafeEQ" else ~same
+        return same if node.key == "nullsafeeq" else ~same
 
     def _escape(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
-        if type(node.this).__name__ not in ("Like", "ILike") or node.expression is None:
+        if node.this.key not in ("like", "ilike") or node.expression is None:
             raise self._refusal(node, "write LIKE pattern ESCAPE 'character'")
         return self._like(node.this, self.expression(node.expression))
 
@@ -202,6 +242,9 @@ class Translator:
         return ~matched if node.args.get("negate") else matched
 
     def _in(self, node: Node) -> Expr:
+        if node.this.key == "tuple" and node.expressions:
+            self._only(node, "this", "expressions")
+            return connect("or", *(self._row_comparison("=", node.this, row) for row in node.expressions))
         self._only(node, "this", "expressions", "field")
         tested = self.expression(node.this)
         field = node.args.get("field")
@@ -211,8 +254,8 @@ class Translator:
                 raise self._refusal(field, "IN takes a list in parentheses, or one parameter bound to a list")
             return Membership(tested, listed)
         items: list[Node] = list(node.args.get("expressions") or ())
-        if len(items) == 1 and type(items[0]).__name__ == "Placeholder" and items[0].this[0] == "l":
-            return Membership(tested, self._source.lists[int(items[0].this[1:])])
+        if len(items) == 1 and isinstance(items[0].meta.get("value"), tuple):
+            return Membership(tested, items[0].meta["value"])
         constants: list[Any] = []
         others: list[Expr] = []
         for item in map(self.expression, items):
@@ -227,17 +270,12 @@ class Translator:
     # Values.
     def _column(self, node: Node) -> Expr:
         self._only(node, "this")
-        self._only(node.this, "this", "quoted")
-        name = node.this.this
-        if name.startswith(QUOTED):
-            return ColumnName(name.removeprefix(QUOTED), is_quoted=True)
-        return Identifier(name)
+        return name_of(self.parsed, node.this)
 
     def _literal(self, node: Node) -> Expr:
-        text = node.this
-        if node.is_string:
-            return Literal(self._source.strings[int(text)])
-        return Literal(number(text))
+        if node.is_string or "value" in node.meta:
+            return Literal(node.meta.get("value", node.this))
+        return self._located(node, lambda: Literal(number(node.this)))
 
     def _boolean(self, node: Node) -> Expr:
         return Literal(bool(node.this))
@@ -246,7 +284,7 @@ class Translator:
         return Literal(None)
 
     def _placeholder(self, node: Node) -> Expr:
-        return Placeholder(self._source.keys[int(node.this[1:])])
+        return Placeholder(self.parsed.keys[int(node.this)])
 
     def _neg(self, node: Node) -> Expr:
         self._only(node, "this")
@@ -265,51 +303,19 @@ class Translator:
         return Call("case", (*branches, Literal(None) if default is None else self.expression(default)))
 
     def _cast(self, node: Node) -> Expr:
-        self._only(node, "this", "to")
-        target = node.args["to"]
-        kind, operand = target.args.get("kind"), node.this
-        if isinstance(kind, str) and kind == f"{TYPE}decimal":
-            return self.expression(operand).cast(self._decimal(node, target.args.get("expressions") or ()))
-        if isinstance(kind, str) and kind.startswith(TYPE) and not target.args.get("expressions"):
-            return self.expression(operand).cast(DataType(kind.removeprefix(TYPE)))
-        if type(operand).__name__ != "Literal" or not operand.is_string:
-            raise self._refusal(node, "CAST takes a type without arguments")
-        text = self._source.strings[int(operand.this)]
-        try:
-            if target.this.name == "DATE":
-                return Literal(parse_date(text))
-            moment = parse_datetime(text)
-            return Literal(moment if moment.tzinfo else AssumedUtc.of(moment))
-        except TypeMismatchError as error:
-            raise self._refusal(operand, str(error)) from error
-
-    def _decimal(self, node: Node, listed: Sequence[Node]) -> DataType:
-        literals = [each.this for each in listed]
-        # A text in front of the parser is a number between quotes.
-        numbers = [str(each.this) for each in literals if not getattr(each, "is_string", True)]
-        if (
-            len(numbers) != len(listed)
-            or not 1 <= len(numbers) <= 2
-            or not all(each.isdecimal() and len(each) < 4 for each in numbers)
-        ):
-            raise self._refusal(node, "write DECIMAL(precision, scale), for example DECIMAL(9, 2)")
-        try:
-            return DataType.decimal(*map(int, numbers))
-        except SpecError as error:
-            raise self._refusal(node, str(error)) from error
+        self._only(node, "this", "to", "_type")
+        return self.expression(node.this).cast(node.args["to"].args["kind"])
 
     def _extract(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
         operand = self.expression(node.expression)
-        return self._located(node, operand.extract, str(node.this.name).removeprefix(QUOTED))
+        return self._located(node, operand.extract, node.this.name)
 
     def _function(self, node: Node) -> Expr:
         self._only(node, "this", "expressions")
-        name = str(node.this).removeprefix(FUNCTION)
-        if name in ("count", "sum", "min", "max", "avg"):
-            raise self._refusal(
-                node, f"{name}() is an aggregate; write aggregate(x=agg.{name}(...)), and x for the call"
-            )
+        name = node.this
+        if name in AGGREGATES:
+            raise self._refusal(node, self._misplaced_aggregate.format(name))
         args = [self.expression(arg) for arg in node.args.get("expressions") or ()]
         if name not in _FUNCTIONS:
             known = ", ".join(sorted(each for each in _FUNCTIONS if not each.endswith("_from")))
@@ -328,46 +334,34 @@ class Translator:
         except PredicateError as error:
             raise self._refusal(node, error.message) from error
 
-    # Refusals.
     def _only(self, node: Node, *understood: str) -> None:
-        for name, value in node.args.items():
-            if name not in understood and value not in (None, False, [], "") and not name.startswith("_"):
-                raise self._refusal(node, f"{type(node).__name__.upper()} with {name!r} is not supported")
+        only(self.parsed, node, *understood)
 
     def _refusal(self, node: Node, message: str) -> PredicateError:
-        starts = list(_starts(node))
-        position = self._source.position(min(starts)) if starts else 0
-        return PredicateError(message, self._source.original, position)
-
-
-def _starts(node: Node) -> Iterator[int]:
-    for each in node.walk():
-        start = each.meta.get("start")
-        if isinstance(start, int):
-            yield start
+        return self.parsed.error(node, message)
 
 
 _HANDLERS: dict[str, Callable[[Translator, Node], Expr]] = {
-    "And": Translator._logic,
-    "Or": Translator._logic,
-    "Not": Translator._not,
-    "Paren": Translator._paren,
-    "Is": Translator._is,
-    "Between": Translator._between,
-    "Like": Translator._like,
-    "ILike": Translator._like,
-    "Escape": Translator._escape,
-    "NullSafeEQ": Translator._distinct,
-    "NullSafeNEQ": Translator._distinct,
-    "In": Translator._in,
-    "Column": Translator._column,
-    "Literal": Translator._literal,
-    "Boolean": Translator._boolean,
-    "Null": Translator._null,
-    "Placeholder": Translator._placeholder,
-    "Neg": Translator._neg,
-    "Case": Translator._case,
-    "Cast": Translator._cast,
-    "Extract": Translator._extract,
-    "Anonymous": Translator._function,
+    "and": Translator._logic,
+    "or": Translator._logic,
+    "not": Translator._not,
+    "paren": Translator._paren,
+    "is": Translator._is,
+    "between": Translator._between,
+    "like": Translator._like,
+    "ilike": Translator._like,
+    "escape": Translator._escape,
+    "nullsafeeq": Translator._distinct,
+    "nullsafeneq": Translator._distinct,
+    "in": Translator._in,
+    "column": Translator._column,
+    "literal": Translator._literal,
+    "boolean": Translator._boolean,
+    "null": Translator._null,
+    "placeholder": Translator._placeholder,
+    "neg": Translator._neg,
+    "case": Translator._case,
+    "cast": Translator._cast,
+    "extract": Translator._extract,
+    "anonymous": Translator._function,
 }

@@ -14,16 +14,15 @@ from crescando.client.binder.template import Params
 from crescando.client.data.answer import Answer
 from crescando.client.data.constant import fit
 from crescando.client.expressions.expression import ColumnName, Identifier, resolve
-from crescando.client.expressions.lexer import number
-from crescando.client.sql.grammar import RESERVED
+from crescando.client.expressions.grammar import RESERVED
+from crescando.client.expressions.lexer import Cursor, number, unquoted
+from crescando.client.expressions.type_names import read_type, type_name
 from crescando.client.sql.insert import Insert
 from crescando.client.sql.parsing import parse, quote_name
 from crescando.client.sql.plans import Context, Plan, Values
 from crescando.client.sql.running import Run
 from crescando.client.sql.select import plan_query
-from crescando.client.sql.tokens import Cursor, unquoted
 from crescando.client.sql.translate import find_table
-from crescando.client.sql.type_names import read_type, type_name
 from crescando.client.table import Table
 from crescando.engine.expressions.python_values import python_value
 from crescando.errors import (

@@ -10,12 +10,11 @@ from __future__ import annotations
 import re
 
 from crescando.client.binder.normalize import KEY_LENGTH_MAX
-from crescando.client.expressions.lexer import number
-from crescando.client.sql.tokens import _NUMBER, _STRING, _typed
+from crescando.client.expressions.lexer import NUMBER, STRING, number, typed_literal
 from crescando.errors import StatementError
 
 _VERB = re.compile(r"\s*+(?:select|update|delete)\b", re.IGNORECASE | re.ASCII)
-_LITERAL = re.compile(rf"-?{_NUMBER}|(?:(?:date|timestamp)\s*+)?{_STRING}", re.IGNORECASE)
+_LITERAL = re.compile(rf"-?{NUMBER}|(?:(?:date|timestamp)\s*+)?{STRING}", re.IGNORECASE)
 _ONE = f"(?:{_LITERAL.pattern})"
 _END = r"(?=\s*+(?:[,);]|\Z|(?:and|or|where|group|order|limit|returning|join|inner|left)\b))"
 _PART = re.compile(
@@ -24,7 +23,7 @@ _PART = re.compile(
     r"|(?P<start>(?:where|set|join)\b)|(?P<stop>(?:group|having|order|limit|returning)\b)"
     r"|(?P<nested>select\b)|(?P<source>from\b)"
     r"|(?P<refused>(?:filter|over|case)\b|--|/\*|[?$]|(?<!:):(?!:))"
-    rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{_STRING}|"[^"]*+"',
+    rf'|(?:\.\s*+(?=[^\W\d]))?\w++|{STRING}|"[^"]*+"',
     re.IGNORECASE,
 )
 
@@ -41,7 +40,7 @@ def lift(text: str) -> tuple[str, tuple[object, ...]] | None:
             source.encode()  # Rejects lone surrogates, as the tokenizer does.
             values.append(source[1:-1].replace("''", "'"))
         else:
-            values.append(_typed(source) if source[-1] == "'" else number(source))
+            values.append(typed_literal(source) if source[-1] == "'" else number(source))
         return " ? "
 
     pieces: list[str] = []

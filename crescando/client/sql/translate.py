@@ -1,4 +1,4 @@
-"""Expressions and names in statements: the expression translator, adapted to the trees of `parsing`."""
+"""Resolves the table and column names in the expressions of a statement."""
 
 from __future__ import annotations
 
@@ -9,66 +9,18 @@ from crescando.client.execution.dispatcher import Catalog
 from crescando.client.expressions.expression import (
     ColumnName,
     Expr,
-    Identifier,
-    Literal,
-    Placeholder,
     call,
-    connect,
     resolve,
 )
-from crescando.client.expressions.lexer import Source, number
-from crescando.client.expressions.translate import Node, Translator
+from crescando.client.expressions.translate import AGGREGATES, COMPARISONS, Node, Translator, name_of, only
 from crescando.client.sql.parsing import Parsed
-from crescando.errors import PredicateError, UnknownColumnError, UnknownTableError
+from crescando.errors import UnknownColumnError, UnknownTableError
 from crescando.schema import TableSchema
 
-AGGREGATES = frozenset({"count", "sum", "min", "max", "avg"})
+__all__ = ["AGGREGATES", "COMPARISONS", "Scope", "StatementTranslator", "name_of", "only"]
 
 NAME_MAX = 200
 """Characters of an output name that is taken from the statement's source."""
-
-COMPARISONS = {"eq": "=", "neq": "<>", "lt": "<", "lte": "<=", "gt": ">", "gte": ">="}
-
-_CLAUSE_NAMES = {
-    "alternative": "OR with a conflict action",
-    "catalog": "a schema name",
-    "columns": "a list of column aliases",
-    "connect": "CONNECT BY",
-    "constraint": "ON CONSTRAINT",
-    "db": "a schema name",
-    "duplicate": "ON DUPLICATE KEY",
-    "except_": "EXCLUDE or EXCEPT",
-    "group": "GROUP BY",
-    "index_predicate": "WHERE before DO",
-    "joins": "JOIN",
-    "laterals": "LATERAL",
-    "locks": "FOR UPDATE or FOR SHARE",
-    "order": "ORDER BY",
-    "pivots": "PIVOT or UNPIVOT",
-    "sample": "TABLESAMPLE",
-    "tables": "a table name before FROM",
-    "windows": "WINDOW",
-}
-"""SQL names of sqlglot's arguments, where they differ."""
-
-
-def only(parsed: Parsed, node: Node, *understood: str) -> None:
-    """Refuse, by name, any argument of `node` that the caller does not handle."""
-    for name, value in node.args.items():
-        if name not in understood and value:
-            clause = _CLAUSE_NAMES.get(name) or name.replace("_", " ").strip().upper()
-            owner = f"in {node.key.upper()}" if node.key in ("insert", "update", "delete") else "here"
-            first = value[0] if isinstance(value, list) else value
-            raise parsed.error(
-                first if hasattr(first, "walk") else node, f"{clause} is not supported {owner}"
-            )
-
-
-def name_of(parsed: Parsed, node: Node) -> ColumnName:
-    """Return an identifier in the form that `resolve` takes."""
-    if node.key != "identifier":
-        raise parsed.error(node, "expected a name")
-    return ColumnName(node.this, is_quoted=True) if node.quoted else Identifier(node.this)
 
 
 def output_name(item: Node) -> str:
@@ -98,53 +50,13 @@ def is_constant_query(node: Node) -> bool:
 class StatementTranslator(Translator):
     """Translates the scalar expressions of a statement. Subclasses resolve columns."""
 
-    def __init__(self, parsed: Parsed) -> None:
-        super().__init__(Source(parsed.text, parsed.text, parsed.keys, (), (), (), ()))
-        self.parsed = parsed
+    _misplaced_aggregate = "the aggregate {0}() is not allowed here"
 
     def expression(self, node: Node) -> Expr:
         """Return a node as an expression, or raise `SqlError`."""
-        match node.key:
-            case "column":
-                self._only(node, "this")
-                return name_of(self.parsed, node.this)
-            case "literal" if node.is_string:
-                return Literal(node.meta.get("value", node.this))
-            case "literal":
-                return self._located(node, lambda: Literal(number(node.this)))
-            case "subquery" if is_constant_query(node):
-                return self.expression(node.this.expressions[0].unalias())
-            case "placeholder":
-                return Placeholder(self.parsed.keys[int(node.this)])
-            case "cast":
-                self._only(node, "this", "to", "_type")
-                return self.expression(node.this).cast(node.args["to"].args["kind"])
-            case "anonymous" if node.this in AGGREGATES:
-                raise self._refusal(node, f"the aggregate {node.this}() is not allowed here")
-            case "in" if node.this.key == "tuple" and node.expressions:
-                self._only(node, "this", "expressions")
-                return connect("or", *(self._row_comparison("=", node.this, row) for row in node.expressions))
-            case key if key in COMPARISONS and node.this.key == "tuple":
-                self._only(node, "this", "expression")
-                return self._row_comparison(COMPARISONS[key], node.this, node.expression)
+        if is_constant_query(node):
+            return self.expression(node.this.expressions[0].unalias())
         return super().expression(node)
-
-    def _row_comparison(self, op: str, left: Node, right: Node) -> Expr:
-        if right.key != "tuple" or not 0 < len(left.expressions) == len(right.expressions):
-            raise self._refusal(right, "a row can only be compared with a row of as many values")
-        pairs = list(zip(*(map(self.expression, row.expressions) for row in (left, right)), strict=True))
-        if op in ("=", "<>"):
-            return connect("and" if op == "=" else "or", *(call(op, *pair) for pair in pairs))
-        result = call(op, *pairs.pop())
-        for pair in reversed(pairs):
-            result = call(op[0], *pair) | (call("=", *pair) & result)
-        return result
-
-    def _only(self, node: Node, *understood: str) -> None:
-        only(self.parsed, node, *understood)
-
-    def _refusal(self, node: Node, message: str) -> PredicateError:
-        return self.parsed.error(node, message)
 
 
 class Scope(StatementTranslator):

@@ -11,8 +11,14 @@ from hypothesis import strategies as st
 
 from crescando.client.expressions import functions as f
 from crescando.client.expressions.expression import Expr, col, lit, param
-from crescando.client.expressions.lexer import LENGTH_MAX, NESTING_MAX
-from crescando.client.expressions.parser import parse_assignments, parse_expression, parse_output, parse_where
+from crescando.client.expressions.lexer import NESTING_MAX
+from crescando.client.expressions.parser import (
+    LENGTH_MAX,
+    parse_assignments,
+    parse_expression,
+    parse_output,
+    parse_where,
+)
 from crescando.errors import CrescandoError, PredicateError
 
 a, b, c = col("a"), col("b"), col("c")
@@ -121,8 +127,9 @@ def test_text_means_what_sql_means(text: str, meant: Expr | None) -> None:
         ("cosh(a, 2) = 1", 0, "no function"),
         ("abs(a, 2) = 1", 0, "expected 1, got 2"),
         ("count(*) > 1", None, "."),
-        ("CAST(a AS blob) = 1", 10, "not a type"),
-        ("CAST(a AS varchar(3)) = 'x'", None, "without arguments"),
+        ("CAST(a AS money) = 1", 10, "the types are"),
+        ("CAST(a AS varchar(3, 1)) = 'x'", 10, "too many arguments"),
+        ("ELSE", 0, "syntax error"),
         ("d = DATE '2013-7-4'", 9, "YYYY-MM-DD"),
         ("d = TIMESTAMP '2013-07-04 25:00:00'", 14, "not a timestamp"),
         ("a = 'x' ESCAPE '!'", None, "."),

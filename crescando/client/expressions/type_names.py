@@ -2,22 +2,28 @@
 
 from __future__ import annotations
 
-from crescando.client.expressions.lexer import TYPES
-from crescando.client.sql.tokens import Cursor
+from crescando.client.expressions.lexer import Cursor
 from crescando.errors import SpecError, SqlError
 from crescando.schema import DIGITS_MAX, DataType
 
-_TYPES = {
-    **TYPES,
-    **dict.fromkeys(("char", "character", "nchar", "nvarchar", "clob", "uuid"), "string"),
-    **dict.fromkeys(("bytes", "blob", "bytea", "binary", "varbinary"), "bytes"),
-    "int2": "int16",
-    "int4": "int32",
-    "float4": "float32",
-    "float8": "float64",
-    "dec": "decimal",
-    "datetime": "timestamp_ntz",
+_SPELLINGS = {
+    "bool": "boolean",
+    "int8": "tinyint",
+    "int16": "smallint int2",
+    "int32": "integer int int4",
+    "int64": "bigint",
+    "decimal": "decimal numeric dec",
+    "float32": "real float4",
+    "float64": "double float float8",
+    "string": "text varchar char character nchar nvarchar clob uuid",
+    "date": "date",
+    "timestamp": "timestamp timestamptz",
+    "timestamp_ntz": "timestamp_ntz datetime",
+    "bytes": "blob bytea binary varbinary",
 }
+"""The SQL spellings of each type, the usual one first. A type's own name is accepted too."""
+
+_TYPES = {word: name for name, words in _SPELLINGS.items() for word in (name, *words.split())}
 
 
 def read_type(cursor: Cursor) -> DataType:
@@ -27,12 +33,12 @@ def read_type(cursor: Cursor) -> DataType:
     if token.kind != "word":
         raise cursor.error("expected a type")
     if word not in _TYPES:
-        known = ", ".join(dict.fromkeys(_TYPES.values()))
+        known = ", ".join(_SPELLINGS)
         raise cursor.unsupported(f"the type {word.upper()}", f"the types are {known}")
     if not any(map(cursor.accept, ("double precision", "character varying", "char varying"))):
         cursor.take()
     name, sizes = _TYPES[word], list[int]()
-    while cursor.accept("," if sizes else "("):
+    while cursor.accept(",") if sizes else not cursor.accept("( )") and cursor.accept("("):
         if not cursor.peek().text.isdecimal() or len(cursor.peek().text) > 10:
             raise cursor.error("expected an integer")
         sizes.append(int(cursor.take().text))
@@ -48,19 +54,6 @@ def read_type(cursor: Cursor) -> DataType:
         raise SqlError(str(error), cursor.text, token.start) from None
 
 
-_USUAL = {
-    "bool": "boolean",
-    "int8": "tinyint",
-    "int16": "smallint",
-    "int32": "integer",
-    "int64": "bigint",
-    "float32": "real",
-    "float64": "double",
-    "string": "text",
-    "bytes": "blob",
-}
-
-
 def type_name(kind: DataType) -> str:
     """Return the usual SQL name of a type."""
-    return _USUAL.get(kind.value, kind.value).upper()
+    return _SPELLINGS.get(kind.value, kind.value).split(" ")[0].upper()

@@ -2,14 +2,16 @@
 
 Its parser accepts missing operands, stray commas and clauses in any order, and keeps only the last of two
 WHERE clauses in an UPDATE. This pass rejects such statements and bounds their nesting.
+
+An expression string has no clauses, and may have the omissions that sqlglot tolerates, as in ``a IN``.
+Only its commas, adjacent values and nesting are checked.
 """
 
 from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from crescando.client.expressions.lexer import COMPARISONS, NESTING_MAX, Token
-from crescando.client.sql.tokens import syntax_error
+from crescando.client.expressions.lexer import COMPARISONS, NESTING_MAX, Token, syntax_error
 from crescando.errors import SqlError
 
 # fmt: off
@@ -29,6 +31,8 @@ _PAIRS = frozenset({
     ("not", "between"), ("not", "ilike"), ("not", "in"), ("not", "like"),
 })
 _NEVER = frozenset({("asc", "desc"), ("or", "into"), ("all", ","), ("all", "from")})
+_EXPRESSION_SYNTAX = frozenset({"(", ")", ",", "+", "-", "case", "end", "not", "value"})
+"""What `check` sees of an expression string; it treats any other token as a name."""
 RESERVED = frozenset({
     *filter(str.isalpha, _CANNOT_BEGIN), "all", "any", "case", "cast", "collate", "cross", "default",
     "distinct", "false", "for", "inner", "into", "lateral", "not", "null", "outer", "select", "tablesample",
@@ -46,6 +50,11 @@ def unexpected(text: str, token: Token) -> SqlError:
     return error
 
 
+def nesting_error(text: str, at: int, how: str, *, is_statement: bool) -> SqlError:
+    """Return the error for input that is nested too deeply."""
+    return SqlError(f"the {'statement' if is_statement else 'expression'} is nested {how}", text, at)
+
+
 @dataclass(slots=True)
 class _Level:
     """The state within one pair of parentheses, or one CASE."""
@@ -58,14 +67,17 @@ class _Level:
     is_using: bool = False
 
 
-def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
-    """Check a statement, and return the items of each SELECT and RETURNING list by the keyword's offset."""
+def check(text: str, tokens: list[Token], *, is_statement: bool) -> dict[int, list[str]]:
+    """Check the tokens, and return the items of each SELECT and RETURNING list by the keyword's offset."""
     lists: dict[int, list[str]] = {}
     levels = [_Level("")]
     before, n_prefixes = "", 0
+    needs_more = _NEEDS_MORE if is_statement else ("(", ",")
     for at, token in enumerate(tokens):
         word, level = _word(tokens, at), levels[-1]
-        if before in _NEEDS_MORE and word in _CANNOT_BEGIN and (before, word) not in _PAIRS:
+        if not is_statement and word not in _EXPRESSION_SYNTAX:
+            word = "name"
+        if before in needs_more and word in _CANNOT_BEGIN and (before, word) not in _PAIRS:
             raise unexpected(text, token)
         if (before, word) in _NEVER:
             raise syntax_error(text, token)
@@ -105,7 +117,9 @@ def check(text: str, tokens: list[Token]) -> dict[int, list[str]]:
         elif word in ("(", "case"):
             levels.append(_Level(")" if word == "(" else "end", is_using=before == "using"))
         elif is_closer and levels.pop().closer != word:
-            raise syntax_error(text, token, level.closer and f"expected {level.closer.upper()}")
+            raise syntax_error(
+                text, token, f"expected {level.closer.upper()}" if level.closer else "unmatched"
+            )
         n_prefixes = n_prefixes + 1 if word in ("not", "+", "-") else 0
         if len(levels) - 1 + n_prefixes > NESTING_MAX:
             raise SqlError(f"the statement is nested more than {NESTING_MAX} levels deep", text, token.start)
