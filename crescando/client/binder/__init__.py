@@ -1,5 +1,7 @@
-"""Binding of expressions to a schema, which produces typed statements.
+"""Binds statements to a table's schema, producing the shapes and parameters that engines execute.
 
-Entry point: `template.Template`.
-Reading order: arguments, normalize, template, bind, fast_bind.
+`arguments` turns the table API's arguments into a `template.Template`, and `normalize` computes its cache
+key.
+`bind` resolves names and types. For each execution, `fast_bind` converts the values, `key_ranges` finds the
+key ranges, and `sizes` checks the request's size.
 """

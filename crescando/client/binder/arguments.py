@@ -1,9 +1,9 @@
-"""What users may write where an expression is meant: names, text and constants.
+"""Converts the arguments of the table API to templates.
 
-A string that equals one of the column `names` means that column; any other is SQL
-(`crescando.sql` is imported only if it is more than a name). In a SET mapping a
-string is a constant. ``?`` are numbered through a statement as it would be
-written in SQL: columns, then SET, then WHERE.
+A string that equals one of the column `names` means that column, and any other is SQL; the parser is imported
+only if it is more than a name. In a SET mapping, a string is a constant. Each ``?`` is numbered as it would
+be
+in the equivalent statement: output columns, then SET, then WHERE.
 """
 
 from __future__ import annotations
@@ -33,16 +33,16 @@ from crescando.errors import PredicateError
 from crescando.schema import TableSchema
 
 ExpressionLike = Expr | str
-"""An expression, a column name, or text."""
+"""An expression, a column name or an SQL string."""
 
 Where = Expr | str | None
-"""A predicate; None is every row."""
+"""A predicate; None selects every row."""
 
 Columns = Sequence[ExpressionLike] | ExpressionLike | None
-"""Output columns; None is every column of the table."""
+"""Output columns; None selects all columns."""
 
 SetList = Mapping[str, Operand] | str
-"""Assignments: column to expression or constant, or the text of a SET list."""
+"""Assignments: a mapping from column to expression or constant, or an SQL SET list."""
 
 Returning = Sequence[str] | str | None
 """Columns that a write returns, such as ``"id"``, ``"old.price"``, ``"new.price"``; ``"*"`` is all."""
@@ -77,13 +77,7 @@ def expr(text: str, params: Params = ()) -> Expr:
 
 
 def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names = ()) -> Expr:
-    """Give what a column name, text or expression stands for.
-
-    Raises
-    ------
-    PredicateError
-        If it is malformed text, or something else.
-    """
+    """Convert a column name, SQL string or expression to an expression, or raise `PredicateError`."""
     if isinstance(value, Expr):
         return value
     if not isinstance(value, str):
@@ -101,7 +95,7 @@ def expression_of(value: ExpressionLike, first_positional: int = 0, names: Names
 
 
 def read_template(columns: Columns, where: Where, names: Names = ()) -> Template:
-    """Give the template of a SELECT."""
+    """Return the template of a SELECT."""
     outputs = _outputs(columns, names)
     if columns is not None and not outputs:
         raise PredicateError("a read needs at least one column; pass None for all columns")
@@ -109,7 +103,7 @@ def read_template(columns: Columns, where: Where, names: Names = ()) -> Template
 
 
 def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Template:
-    """Give the template of a SELECT DISTINCT: grouping by every output column."""
+    """Return the template of a SELECT DISTINCT, which groups by every output column."""
     template = read_template(columns, where, schema.column_names)
     outputs = template.outputs or tuple((name, ColumnName(name)) for name in schema.column_names)
     return Template(Kind.READ, template.where, group_by=outputs)
@@ -118,7 +112,11 @@ def distinct_template(columns: Columns, where: Where, schema: TableSchema) -> Te
 def aggregate_template(
     where: Where, aggregates: Mapping[str, AggregateCall], group_by: Columns = None, names: Names = ()
 ) -> Template:
-    """Give the template of a SELECT of aggregates."""
+    """Return the template of an aggregate query.
+
+    The grouping keys are themselves the outputs, so ``group_by="1"`` is a constant and not an output
+    position.
+    """
     keys = _outputs(group_by, names)
     if not aggregates and not keys:
         raise PredicateError("name at least one aggregate, such as n=agg.count()")
@@ -134,7 +132,7 @@ def aggregate_template(
 def update_template(
     where: Where, assignments: SetList, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()
 ) -> Template:
-    """Give the template of an UPDATE."""
+    """Return the template of an UPDATE."""
     if isinstance(assignments, str):
         from crescando.client.expressions.parser import parse_assignments
 
@@ -156,19 +154,14 @@ def update_template(
 
 
 def delete_template(where: Where, returning: tuple[ReturnedColumn, ...] = (), names: Names = ()) -> Template:
-    """Give the template of a DELETE."""
+    """Return the template of a DELETE."""
     return Template(Kind.DELETE, predicate_of(where, 0, names), returning=returning)
 
 
 def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) -> tuple[ReturnedColumn, ...]:
-    """Give what a write returns: names of columns, with ``old.`` or ``new.`` before them or plain.
+    """Resolve the columns that a write returns, each optionally prefixed with ``old.`` or ``new.``.
 
-    A plain name is the row's last image: after the write, or before a delete.
-
-    Raises
-    ------
-    UnknownColumnError
-        With the nearest name.
+    A plain name means the value after the write, or before a delete.
     """
     if returning is None:
         return ()
@@ -198,13 +191,7 @@ def returning_of(returning: Returning, schema: TableSchema, *, is_delete: bool) 
 
 
 def predicate_of(where: Where, first_positional: int = 0, names: Names = ()) -> Expr | None:
-    """Give a WHERE as an expression; None for every row.
-
-    Raises
-    ------
-    PredicateError
-        If it is malformed text, or something else.
-    """
+    """Convert a WHERE argument to an expression; None selects every row."""
     if where is None:
         return None
     if isinstance(where, bool):
@@ -218,7 +205,7 @@ def predicate_of(where: Where, first_positional: int = 0, names: Names = ()) -> 
 
 
 def having_of(having: Where, names: Names) -> Expr | None:
-    """Give a HAVING as an expression over output columns; None keeps every group."""
+    """Convert a HAVING argument to an expression over output columns; None keeps every group."""
     found = predicate_of(having, 0, names)
     if found is not None and placeholders([found]):
         raise PredicateError("having takes no parameters; use literals instead")
@@ -239,15 +226,10 @@ def orderings_of(order_by: OrderBy, outputs: Names, columns: Names = ()) -> tupl
 def with_sort_keys(
     template: Template, orderings: Sequence[Ordering], schema: TableSchema
 ) -> tuple[Template, tuple[tuple[int, bool], ...]]:
-    """Add sort keys to a read as its last output columns, the primary key as the last of them.
+    """Append a read's sort keys to its outputs, with the primary key as the tie-breaker.
 
-    Columns that are output anyway are not added.
-
-    Returns
-    -------
-    Template
-    tuple of (int, bool)
-        For each sort key its output column, and whether it is descending.
+    Return the new template and an (output index, is descending) pair per key. Existing output columns are
+    reused.
     """
     outputs = list(template.outputs or ((name, ColumnName(name)) for name in schema.column_names))
     terms = dict(outputs)
@@ -276,13 +258,7 @@ def with_sort_keys(
 
 
 def limit_of(limit: int | None, offset: int) -> Expr | None:
-    """Give how many rows storages are asked for: those that are left out count too.
-
-    Raises
-    ------
-    PredicateError
-        If one of them is no number of rows.
-    """
+    """Validate LIMIT and OFFSET, and return their sum: the rows to request from each storage process."""
     for name, number in (("limit", limit), ("offset", offset)):
         if number is not None and (
             isinstance(number, bool) or not isinstance(number, int | np.integer) or number < 0

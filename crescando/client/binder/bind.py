@@ -1,12 +1,13 @@
-"""Binding: from a user's expression and a table's schema to a typed term.
+"""Resolves the names and types of an expression, producing a typed term that engines can evaluate.
 
-Rules of the file: names become catalog ids, every constant becomes a parameter
-(so that all statements of one form share a shape), and a constant takes its
-type once, from what stands beside it, by the same rule for every operator.
-What does not fit is an error here, before anything is sent, never an empty
-answer later. A comparison with an integer beyond int64 has one truth value for
-all rows but NULL; it becomes ``x = x`` or ``x <> x``, which say exactly that. So
-does one with a Decimal of more than 18 digits, unless a shorter one says the same.
+Invariants:
+
+- Names become column ids and all constants become parameters, so statements that differ only in constants
+  share a shape.
+- A constant is typed once, from the operand that it is combined with, by the same rule for every operator.
+- A type mismatch is an error before anything is sent, never an empty result.
+- A comparison with a number that no type can hold is rewritten, with a representable bound or as ``x = x`` or
+  ``x <> x``. Those are true or false for every row, but still unknown for NULL.
 """
 
 from __future__ import annotations
@@ -93,12 +94,12 @@ _WANTED: dict[str, tuple[DataType, ...]] = {
     "date_add": (DataType.DATE, DataType.INT64),
     "date_diff": (DataType.DATE, DataType.DATE),
 }
-"""The type that an untyped constant (NULL, a date as text) takes in a function's argument."""
+"""The type of an untyped constant, such as NULL or a date string, in each argument of a function."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Loose:
-    """A constant whose type is not settled yet."""
+    """A constant that has no type yet."""
 
     value: Constant | Unbound
     source: Literal | Placeholder
@@ -112,14 +113,9 @@ class _Loose:
 
 
 class Binder:
-    """Binds the expressions of one statement; collects their parameters as slots.
+    """Binds the expressions of one statement, and collects their parameters in `slots`.
 
-    Parameters
-    ----------
-    schema : TableSchema
-        With catalog ids.
-    values : mapping
-        What each placeholder is bound to; a missing one is `UNBOUND`.
+    A placeholder that is missing from `values` is `UNBOUND`. Errors are subclasses of `StatementError`.
     """
 
     def __init__(self, schema: TableSchema, values: Mapping[int | str, Value]) -> None:
@@ -131,18 +127,12 @@ class Binder:
         """In a decimal context, the largest scale at which floats are read as decimals."""
         self.slots: list[Slot] = []
         self.is_general = True
-        """Whether the terms serve other values of the same types too."""
+        """Whether the terms are valid for other values of the same Python types."""
         self.has_guessed = False
-        """Whether an unbound placeholder took a type for want of a better one."""
+        """Whether an unbound placeholder was given a default type, because nothing determined one."""
 
     def predicate(self, expression: Expr) -> Term:
-        """Bind a WHERE expression.
-
-        Raises
-        ------
-        StatementError
-            Its subclass says what is wrong; the text names the fix.
-        """
+        """Bind a WHERE expression."""
         term = self._typed(expression, DataType.BOOL)
         if term.type is not DataType.BOOL:
             raise TypeMismatchError(
@@ -155,7 +145,7 @@ class Binder:
         return self._typed(expression, None)
 
     def limit(self, expression: Expr) -> Parameter:
-        """Bind a number of rows."""
+        """Bind a LIMIT."""
         term = self._typed(expression, DataType.INT64)
         assert isinstance(term, Parameter)
         return term
@@ -249,7 +239,7 @@ class Binder:
             for child in children:
                 yield from self._operand_types(child)
 
-    # Constants become parameters.
+    # Creating parameters.
     def _store(self, loose: _Loose, column: ColumnDef) -> Parameter:
         stored = None if isinstance(loose.value, Unbound) else fit_column(loose.value, column)
         return self._parameter(column.type, loose.source, stored, target=column, convert=loose.convert)
@@ -275,7 +265,7 @@ class Binder:
         )
         return Parameter(len(self.slots) - 1, kind, many)
 
-    # Expressions become terms.
+    # Binding expressions.
     def _typed(self, expression: Expr, near: DataType | None) -> Term:
         return self._settled(self._bind(expression), near)
 
@@ -327,7 +317,7 @@ class Binder:
             bound = self._bind(expression.term)
         try:
             if isinstance(bound, _Loose):
-                # NULL has no type of its own and takes that of what it is looked for in.
+                # A NULL takes its type from the list.
                 self.is_general &= not _has_placeholder(source)
                 first = next((value for value in listed if value is not None), None)
                 bound = self._place(bound, None if first is None else settle(first, None)[0])
@@ -490,8 +480,8 @@ class Binder:
             return tuple(self._settled(each, near) for each, near in zip(bound, wanted, strict=False))
         if op in _ARITHMETIC or op == "nullif":
             known = self._known(bound)
-            # An int stays an int in arithmetic: its type decides how division behaves,
-            # and the digits of a Decimal those of the result.
+            # In arithmetic, integers and Decimals keep their own type, which determines the kind of division
+            # and the result's scale.
             near = known[0] if known else None
             keeps = op in _ARITHMETIC
             return tuple(self._place_beside(each, near, keeps) for each in bound)
@@ -508,7 +498,7 @@ class Binder:
         return self._place(bound, near)
 
     def _unified(self, bound: Sequence[Term | _Loose]) -> list[Term]:
-        """Settle values that must have one type: NULL and text take that of the others."""
+        """Type operands that must share a type. Constants such as NULL and strings adapt to the others."""
         known = self._known(bound)
         near = common_type(known) if known else None
         # A float that was read as a decimal must not narrow to an integer, which divides differently.
@@ -519,19 +509,19 @@ class Binder:
         ]
 
     def _known(self, bound: Sequence[Term | _Loose]) -> list[DataType]:
-        """Give the types of terms; if there are none, those of constants that have one."""
+        """Return the types of the terms or, if there are none, of the constants that have a value."""
         known = [each.type for each in bound if not isinstance(each, _Loose)]
         if known:
             return known
         typed = [each for each in bound if isinstance(each, _Loose) and _has_type(each)]
-        # The scale comes from the value, so the plan does not serve other values.
+        # The scale comes from the value, so the plan is not valid for other values.
         self.is_general &= not any(
             isinstance(each.value, Decimal) and _has_placeholder(each.source) for each in typed
         )
         return [settle(each.value, None)[0] for each in typed]
 
     def _calendar(self, op: str, bound: Sequence[Term | _Loose]) -> Term | None:
-        """Give ``date ± days`` and ``date - date``, or None if no date is involved."""
+        """Bind ``date ± days`` or ``date - date``; None if neither operand is a date."""
         left, right = bound
         if not (_is_date(left) or _is_date(right)):
             return None
@@ -540,7 +530,7 @@ class Binder:
             return Apply("date_diff", dates, result_type("date_diff", tuple(date.type for date in dates)))
         if op == "+" and not _is_date(left):
             left, right = right, left
-        # An unbound constant may turn out to be a date, which makes it another operator.
+        # An unbound placeholder may turn out to be a date, which needs another operator.
         self.has_guessed |= op == "-" and _is_unbound(right)
         date, days = self._settled(left, DataType.DATE), self._settled(right, DataType.INT64)
         if op == "-":
@@ -581,11 +571,11 @@ class Binder:
         return _apply(op, *_alike(left, right))
 
     def _beyond(self, op: str, term: Term, value: int | Decimal) -> Term:
-        """Compare with a constant that has no type."""
+        """Bind a comparison with a number that no type can hold."""
         if op in ("=", "<>") and (term.type.is_exact or exact_float(value) is None):
             return _constant_truth(term, truth=op == "<>")
         if term.type.is_exact:
-            # Between two neighbouring numbers of the term's type there is no third.
+            # Rounding the bound down to the term's scale does not change which rows match.
             units = math.floor(Fraction(value) * 10**term.type.scale)
             if not (INT64_MIN <= units <= INT64_MAX if term.type.is_integer else abs(units) <= UNITS_MAX):
                 return _constant_truth(term, truth=(value > 0) == (op in ("<", "<=")))
@@ -595,8 +585,7 @@ class Binder:
             near = float(value)
         except OverflowError:
             near = float("inf") if value > 0 else float("-inf")
-        # Between two neighbouring floats no float lies, so the nearest one and
-        # the right strictness say the same as the integer does.
+        # Compare with the nearest float; the direction of rounding decides whether it is included.
         exact = exact_float(value) is not None
         if not exact and near > value:
             op = "<" if op in ("<", "<=") else ">="
@@ -655,7 +644,7 @@ def _has_placeholder(source: Any) -> bool:
 
 
 def _is_beyond(value: int | Decimal, near: DataType) -> bool:
-    """Say whether a number that is compared with a term has no type of its own, nor the term's."""
+    """Return whether a number fits neither `peer_type` nor a type of its own."""
     if isinstance(value, int):
         return not INT64_MIN <= value <= INT64_MAX
     if near.is_exact and units_of(value, near.scale) is not None:
@@ -688,6 +677,6 @@ def _operand(expression: Call) -> str:
 
 
 def _placed_in(error: StatementError, expression: Expr) -> TypeMismatchError:
-    """Add the innermost expression that a type error lies in, once."""
+    """Add `expression` to a type error, unless it already names an inner expression."""
     text = str(error)
     return TypeMismatchError(text if " (in " in text else f"{text} (in {expression!r})")

@@ -81,7 +81,7 @@ class QuickFill:
 
 
 def quick_fill(slots: Sequence[Slot], signature: Signature, keys: Sequence[int | str]) -> QuickFill | None:
-    """Return a `QuickFill`, or None if the slots or the types need the general path."""
+    """Return a `FastFill`, or None if the slots or the types need the general path."""
     if not slots or not keys or not _STABLE_TYPES.issuperset(signature):
         return None
     if any(slot.source is NOW or (type(slot.source) is tuple and not slot.is_fixed) for slot in slots):

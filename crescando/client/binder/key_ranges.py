@@ -1,9 +1,9 @@
-"""The ring ranges of many operations of one shape, as cheaply as the shape allows.
+"""Computes the key ranges of operations that share a shape.
 
-Rules of the file: never narrower than `crescando.engine.statement.ranges.key_ranges`
-gives, which is the definition; most operations of a batch either do not name
-the partition key at all (the whole ring, decided once) or compare it with one
-constant each (all positions computed together).
+The result is never narrower than that of the general `crescando.engine.statement.ranges.key_ranges`. Two
+common
+cases are faster: a predicate that does not mention the partition key covers the whole ring, and the positions
+for an equality on it are computed for a whole batch at once.
 """
 
 from __future__ import annotations
@@ -20,16 +20,13 @@ from crescando.types import FULL_RING, KeyRange
 Ranges = tuple[KeyRange, ...]
 
 _NOTHING: Ranges = (KeyRange(0, 0),)
-"""Where a read goes that no row can satisfy: somebody has to answer it."""
+"""The range of an operation that no row can match. Some storage process must still return its result."""
 
 
 class Reach:
-    """Says which ring ranges the operations of one shape can touch.
+    """Finds the key ranges that operations with one predicate can touch.
 
-    Attributes
-    ----------
-    everywhere : tuple of KeyRange
-        The whole ring, if that is what all of them can touch; empty if it depends.
+    `fixed_ranges` is the whole ring if the ranges do not depend on the parameters, and otherwise empty.
     """
 
     def __init__(self, schema: TableSchema, where: Term | None) -> None:
@@ -59,13 +56,7 @@ class Reach:
         return (KeyRange(position, position),)
 
     def ranges(self, parameters: Sequence[tuple[Any, ...]]) -> list[Ranges]:
-        """Give the ranges of each operation.
-
-        Parameters
-        ----------
-        parameters : sequence of tuple
-            Physical constants of each operation.
-        """
+        """Return the ranges of each operation, given its physical parameters."""
         if self.everywhere:
             return [self.everywhere] * len(parameters)
         point, kind = self._point, self._key.type
@@ -93,7 +84,7 @@ def _names_column(term: Term, column: int) -> bool:
 
 
 def _point_parameter(where: Term, column: int) -> Parameter | None:
-    """Give the parameter that a conjunct demands the key to equal, if there is one."""
+    """Return the parameter of a conjunct ``column = parameter``, if there is one."""
     conjuncts = where.args if isinstance(where, Apply) and where.op == "and" else (where,)
     for each in conjuncts:
         if isinstance(each, Apply) and each.op == "=":

@@ -1,9 +1,9 @@
-"""The form of a statement: what is left of it when its constants are taken out.
+"""Computes cache keys for statements by removing their constants.
 
-Rules of the file: statements of one form share their binding, so that a program
-which builds an expression for every query pays for typing and checking once.
-Two statements have equal forms only if they differ in nothing but the values
-of constants; the types of these are looked at when they are filled in.
+Statements with equal keys share one binding, so a program that builds a new expression for every query is
+type-checked only once. Keys are equal only if the statements differ in nothing but constants, whose types are
+checked when the parameters are filled. The functions that replace constants with placeholders must visit them
+in the same order as those that extract them.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from crescando.client.expressions.expression import (
 from crescando.client.expressions.parameters import Value
 
 CONSTANTS_MAX = 64
-"""Statements with more constants are bound each time; their forms rarely come again."""
+"""A statement with more constants is unlikely to recur, and is not cached."""
 
 
 KEY_LENGTH_MAX = 4096
@@ -96,18 +96,12 @@ def call_without_constants(where: Any, assignments: Any) -> tuple[Any, Any]:
 
 
 def constant_key(index: int) -> str:
-    """Give the placeholder that stands for a constant; no user can name it so."""
+    """Return the placeholder key of an extracted constant. It cannot collide with a user's."""
     return f"\0{index}"
 
 
 def form_of(template: Template) -> tuple[Hashable, tuple[Value, ...]]:
-    """Return a template's form and its constants.
-
-    Raises
-    ------
-    Uncacheable
-        If there are more than `CONSTANTS_MAX`.
-    """
+    """Return a template's cache key and its constants, or raise `Uncacheable`."""
     found: list[Value] = []
     form = (
         template.kind,
@@ -153,7 +147,7 @@ def _form(expression: Any, found: list[Value]) -> Hashable:
 
 
 def without_constants(template: Template, first: int) -> Template:
-    """Return the template with placeholders, numbered from `first`, for the constants of `form_of`."""
+    """Return the template with placeholders, numbered from `first`, for the constants of `template_key`."""
     counter = _Counter(first)
     return replace(
         template,
@@ -170,7 +164,7 @@ def without_constants(template: Template, first: int) -> Template:
 
 
 class _Counter:
-    """Rebuilds expressions, counting the constants it replaces."""
+    """Replaces the constants of expressions with consecutively numbered placeholders."""
 
     def __init__(self, first: int) -> None:
         self._n = first

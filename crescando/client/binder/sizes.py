@@ -1,7 +1,7 @@
-"""How long a request may be: whoever takes it takes no longer ones, and is not to be asked in vain.
+"""Checks the size of a request before it is sent.
 
-Rules of the file: what is too long is refused before anything is sent, since it would be sent again
-and again; only values that can be of any length are looked at.
+The receiver would reject an oversized request, and the client would resend it forever. Only variable-length
+values are counted.
 """
 
 from __future__ import annotations
@@ -15,14 +15,14 @@ from crescando.errors import StatementError
 from crescando.protocol.requests import Request
 
 _NUMBER_BYTES = 9
-"""Of a value in the list of an IN, at most."""
+"""The maximum encoded size of a number in an IN list."""
 
 _FEW, _SHORT = 1024, 1024
-"""So few texts that are so short are never too long."""
+"""A request within both limits is never too large."""
 
 
 def are_short(parameters: Sequence[object]) -> bool:
-    """Say whether it is seen at a glance that constants are not too long: most never are."""
+    """Return whether the parameters are certainly small enough, so that `checked_size` can be skipped."""
     if len(parameters) > _FEW:
         return False
     for value in parameters:
@@ -33,7 +33,7 @@ def are_short(parameters: Sequence[object]) -> bool:
 
 
 def are_all_short(columns: Sequence[Sequence[object]]) -> bool:
-    """Say of many operations, whose constants come column by column, what `are_short` says of each."""
+    """Like `are_short`, for a batch whose parameters are given as columns."""
     if len(columns) > _FEW:
         return False
     for column in columns:
@@ -50,7 +50,7 @@ def are_all_short(columns: Sequence[Sequence[object]]) -> bool:
 
 
 def bytes_of(parameter: object) -> int:
-    """Give about how long a parameter is on its way; of a single number, 0."""
+    """Estimate the encoded size of a parameter; a single number counts as 0."""
     if isinstance(parameter, Column):
         n_valid = 0 if parameter.valid is None else parameter.valid.nbytes
         return parameter.values.nbytes + n_valid + parameter.texts.n_bytes
@@ -64,24 +64,12 @@ def bytes_of(parameter: object) -> int:
 
 
 def bytes_of_all(parameters: Iterable[object]) -> int:
-    """Give about how long parameters are together."""
+    """Estimate the total encoded size of parameters."""
     return sum(map(bytes_of, parameters))
 
 
 def checked_size(request: Request, bytes_max: int) -> Request:
-    """Give a request as it is, if it can be sent.
-
-    Parameters
-    ----------
-    request : Request
-    bytes_max : int
-        How long it may be; see `Backend.request_bytes_max`.
-
-    Raises
-    ------
-    StatementError
-        If it is longer.
-    """
+    """Return the request, or raise `StatementError` if its parameters exceed `bytes_max`."""
     n_bytes = bytes_of_all(chain(request.parameters, *(step.parameters for step in request.then)))
     if n_bytes > bytes_max:
         if request.then:

@@ -1,8 +1,9 @@
-"""Statements before their constants: `Template`, and the `Plan` it becomes for a schema.
+"""Turns a statement and its parameter values into requests.
 
-Rules of the file: a template is what the user wrote, by names; a plan is the
-shape that engines understand plus where each parameter comes from. Every plan
-has passed the engine's own validator, so a mistake is told before sending.
+A `Template` is the statement as written, with column names. Binding it to a schema yields a `BoundPlan`: the
+shape that engines execute, and the source of each parameter. `Prepared` caches these plans. Every shape
+passes
+the engine's validator here, so errors are reported before anything is sent.
 """
 
 from __future__ import annotations
@@ -55,7 +56,7 @@ PLANS_MAX = 128
 
 @dataclass(frozen=True, slots=True)
 class AggregateCall:
-    """One aggregate of a read, as the user wrote it; `term` is None for count(*)."""
+    """One aggregate of a read, before binding; `term` is None for count(*)."""
 
     function: str
     term: Expr | None
@@ -65,7 +66,7 @@ class AggregateCall:
 
 @dataclass(frozen=True, slots=True)
 class ReturnedColumn:
-    """A column of the rows that a write changed, as they were before or as they are after."""
+    """A column that a write returns, with its value before or after the write."""
 
     name: str
     column: str
@@ -74,7 +75,7 @@ class ReturnedColumn:
 
 @dataclass(frozen=True, slots=True)
 class Template:
-    """A read, update or delete, by names."""
+    """A read, update or delete before binding."""
 
     kind: Kind
     where: Expr | None = None
@@ -83,18 +84,17 @@ class Template:
     aggregates: tuple[tuple[str, AggregateCall], ...] = ()
     assignments: tuple[tuple[str, Expr], ...] = ()
     group_by: tuple[tuple[str, Expr], ...] = ()
-    """Names and expressions that a read groups by; it has no `outputs` then."""
+    """Names and expressions of the grouping keys. A grouped read has no `outputs`."""
     order: tuple[tuple[int, bool], ...] = ()
-    """Index into `outputs`, and whether descending; of a read with a limit."""
+    """For a read with a limit, each sort key as (index into `outputs`, is descending)."""
     limit: Expr | None = None
-    """How many of a read's first rows are wanted: a constant."""
+    """The maximum number of rows, as a literal or placeholder."""
     returning: tuple[ReturnedColumn, ...] = ()
-    """What a write returns."""
     isolation: Isolation = "sequential"
-    """Of a read."""
+    """Applies only to reads."""
 
     def keys(self) -> tuple[int | str, ...]:
-        """Give the keys of the placeholders: SET before WHERE, columns before both."""
+        """Return the placeholder keys: those of the outputs, then SET, then WHERE."""
         terms = [term for _, term in (*self.outputs, *self.group_by, *self.assignments)]
         terms.extend(call.term for _, call in self.aggregates if call.term is not None)
         return placeholders([*terms, *(term for term in (self.where, self.limit) if term is not None)])
@@ -109,48 +109,30 @@ class Plan:
     slots: tuple[Slot, ...]
     reach: Reach
     is_general: bool
-    """Whether it serves other values of the same Python types too."""
+    """Whether the plan is valid for other values of the same Python types."""
     may_be_long: bool
-    """Whether some value can be of any length: a text, or a list."""
+    """Whether a parameter is a string, bytes or a list, so that requests need a size check."""
     everywhere: tuple[KeyRange, ...] = ()
-    """The ring ranges of every operation, if they do not depend on its values; as `Reach.everywhere`."""
+    """A copy of `RangeResolver.fixed_ranges`."""
     reads_clock: bool = False
 
     def fill(self, values: Mapping[int | str, Value]) -> tuple[Any, ...]:
-        """Give an operation's parameters.
-
-        Raises
-        ------
-        Rebind
-            If the values need another plan.
-        """
+        """Return an operation's parameters, or raise `Rebind` if the values need another plan."""
         return fill(self.slots, {**values, NOW.key: current_time()} if self.reads_clock else values)
 
 
 def bind_template(template: Template, schema: TableSchema, values: Mapping[int | str, Value]) -> Plan:
-    """Bind a template to a schema, for values of these types.
-
-    Raises
-    ------
-    StatementError
-        Its subclass says what is wrong; the text names the fix.
-    """
+    """Bind a template to a schema for the types of `values`, or raise `StatementError`."""
     return _bind(Binder(schema, values), template, schema)
 
 
 def check_template(template: Template, schema: TableSchema) -> None:
-    """Check what does not depend on the values of placeholders.
-
-    Raises
-    ------
-    StatementError
-        As `bind_template`.
-    """
+    """Raise the errors of `bind_template` that do not depend on the values of placeholders."""
     binder = Binder(schema, {})
     try:
         _bind(binder, template, schema)
     except TypeMismatchError:
-        # A guessed type may be what does not fit; the values will tell.
+        # The mismatch may be due to a guessed type, so wait for the values.
         if not binder.has_guessed:
             raise
 
@@ -218,13 +200,7 @@ def _assignment(binder: Binder, schema: TableSchema, name: str, term: Expr) -> A
 
 
 def bind_returning(returning: Sequence[ReturnedColumn], schema: TableSchema) -> tuple[Returned, ...]:
-    """Give what a write returns by catalog ids.
-
-    Raises
-    ------
-    UnknownColumnError
-        With the nearest name.
-    """
+    """Resolve the columns that a write returns to column ids."""
     columns = [(each, schema.column(each.column)) for each in returning]
     return tuple(
         Returned(each.name, ColumnRef(column.id, column.type), each.is_before) for each, column in columns
@@ -232,13 +208,7 @@ def bind_returning(returning: Sequence[ReturnedColumn], schema: TableSchema) -> 
 
 
 def group_columns(template: Template, schema: TableSchema) -> tuple[ColumnDef, ...]:
-    """Give the output columns of a read of groups: its grouping terms, then its aggregates.
-
-    Raises
-    ------
-    StatementError
-        As `bind_template`.
-    """
+    """Return the output columns of a grouped read: its keys, then its aggregates."""
     binder = Binder(schema, {})
     keys = [(name, binder.projection(term).type) for name, term in template.group_by]
     results = []
@@ -249,11 +219,10 @@ def group_columns(template: Template, schema: TableSchema) -> tuple[ColumnDef, .
 
 
 class Prepared:
-    """A template with its plans, one per combination of its values' Python types.
+    """A template with its cached plans, one per combination of the values' Python types.
 
-    `constants` are placeholders whose values do not come from the caller's parameters; see `request`.
-
-    Not thread-safe on purpose: a race costs a second binding of equal result.
+    `constants` are the keys of the placeholders that `normalize` substituted for literals. There is no lock,
+    because a race only binds the same plan twice.
     """
 
     def __init__(
@@ -280,13 +249,7 @@ class Prepared:
             self._plans[()] = bind_template(template, schema, {})
 
     def request(self, params: Params, constants: tuple[Value, ...] = ()) -> Request:
-        """Give the request for one set of values.
-
-        Raises
-        ------
-        StatementError
-            If it does not fit.
-        """
+        """Return the request for one set of values, or raise `StatementError`."""
         plan, parameters = self._fill(params, constants)
         ranges = plan.everywhere or plan.reach.of_one(parameters)
         request = Request(plan.shape, parameters, ranges, self._isolation, schema=self.schema)
@@ -295,13 +258,7 @@ class Prepared:
         return request
 
     def requests(self, params_list: Sequence[Params]) -> Sequence[Request]:
-        """Give one request per set of values, of which there is one at least.
-
-        Raises
-        ------
-        StatementError
-            If a set of values does not fit; the text says which.
-        """
+        """Return one request per set of values, or raise `StatementError`. The list must not be empty."""
         runs: list[Alike] = []
         for some in stretches(len(params_list)):
             runs += self._stretch(params_list[some])
@@ -328,7 +285,7 @@ class Prepared:
     def _alike(
         self, plan: Plan, parameters: list[tuple[Any, ...]], columns: Sequence[Sequence[Any]]
     ) -> Alike:
-        """Give operations of one plan, whose ring ranges are asked for together."""
+        """Return a batch of operations that share a plan, and check their sizes."""
         alike = Alike(plan.shape, parameters, plan.reach.ranges(parameters), self._isolation, self.schema)
         if plan.may_be_long and not are_all_short(columns):
             for request in alike:
@@ -336,7 +293,7 @@ class Prepared:
         return alike
 
     def _fill_alike(self, params_list: Sequence[Any]) -> Alike | None:
-        """Fill tuples of values of the same types, column by column; None if they are not, or do not fit."""
+        """Convert tuples of equal types column by column; return None if they need the general path."""
         if self._n_positional < 0 or set(map(type, params_list)) != {tuple}:
             return None
         try:
@@ -349,7 +306,7 @@ class Prepared:
                 return None
             columns = found[1].fill_all(columns)
         except (ValueError, Rebind, TypeMismatchError):
-            # What is wrong, and with which, is said by those who look at one after the other.
+            # The general path finds the offending value and reports it.
             return None
         parameters = params_list if found[1].is_as_given else zip(*columns, strict=True)
         return self._alike(found[0], list(parameters), columns)
@@ -368,7 +325,7 @@ class Prepared:
             try:
                 return quick[0], quick[1].fill(given)
             except (Rebind, TypeMismatchError):
-                pass  # As below.
+                pass  # Take the general path.
         values = bindings(self._keys, dict[Any, Any](zip(self._keys, given, strict=True)))
         signature = tuple(map(type, values.values()))
         plan = self._plans.get(signature)

@@ -1,5 +1,6 @@
-"""Expression trees, and the SQL parser that produces them.
+"""Expression trees, and the SQL front end that statements and the table API's expression strings share.
 
-Entry point: `expression.Expr` and `parser`.
-Reading order: expression, functions, lexer, parser, translate, parameters.
+A string passes through `lexer`, `grammar`, `syntax` and `precedence`, is parsed by sqlglot in `tree`, and
+becomes an `expression.Expr` in `translate`. `parser` is the entry point for expression strings. `parameters`,
+`exact` and `interval` hold the rules by which the binder types constants.
 """

@@ -18,10 +18,10 @@ from crescando.errors import PredicateError, TypeMismatchError
 from crescando.schema import DataType
 
 DEPTH_MAX = 150
-"""Deeper trees are refused when built; engines accept 200 levels of bound tree."""
+"""Maximum depth of a tree. Engines accept 200 levels, which leaves room for those that binding adds."""
 
 SIZE_MAX = NODES_MAX
-"""Larger trees are refused when built: one that holds itself twice, forty times over, would never end."""
+"""Maximum nodes in a tree. Shared subtrees could otherwise make it exponentially large."""
 
 INTERVAL = "interval_"
 """Prefix of the calls that build intervals; alone, the sum of its arguments."""
@@ -41,7 +41,7 @@ class Expr:
     """
 
     __slots__ = ("depth", "size")
-    # NumPy scalars on the left of an operator leave the operator to us.
+    # Makes NumPy scalars defer to the reflected operators, such as __radd__.
     __array_ufunc__: ClassVar[None] = None
 
     depth: int
@@ -146,7 +146,7 @@ class Expr:
     def __neg__(self) -> Expr:
         # A negative number is one constant: -2**63 fits int64 and 2**63 does not.
         if isinstance(self, Literal) and type(self.value) is Decimal:
-            return Literal(self.value.copy_negate())  # Its minus would round to the thread's precision.
+            return Literal(self.value.copy_negate())  # Unary minus would round to the context's precision.
         if isinstance(self, Literal) and type(self.value) in (int, float, Numeral):
             return Literal(-self.value)  # type: ignore[operator]
         return call("neg", self)
@@ -528,7 +528,7 @@ def connect(op: str, *args: Operand) -> Expr:
     flat: list[Expr] = []
     depth, size = 0, 1
     for arg in map(lit, args):
-        # What is known of a chain need not be counted anew for each of its thousand links.
+        # Reuse a chain's depth and size instead of visiting its operands again.
         if isinstance(arg, Call) and arg.op == op:
             flat.extend(arg.args)
             depth, size = max(depth, arg.depth - 1), size + arg.size - 1
@@ -544,13 +544,7 @@ def connect(op: str, *args: Operand) -> Expr:
 
 
 def data_type(kind: DataType | str) -> DataType:
-    """Give a type by itself or by its name.
-
-    Raises
-    ------
-    TypeMismatchError
-        If no type has this name.
-    """
+    """Return the type that a `DataType` or its name denotes, or raise `TypeMismatchError`."""
     if isinstance(kind, DataType):
         return kind
     try:

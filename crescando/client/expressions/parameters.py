@@ -1,9 +1,12 @@
-"""Parameters of a bound statement: where each comes from and how a value fills it.
+"""Converts literals and placeholder values to the typed parameters of a statement's shape.
 
-Rules of the file: a constant takes its type once, from what stands beside it,
-by one rule (`settle`) for every operator. A shape that was bound for values of
-some Python types serves all values of these types; the few that need another
-shape say so by `Rebind`.
+The binder creates one `Slot` per parameter, and `fill` supplies the slots' values for each execution.
+
+Invariants:
+
+- A constant is typed once, by `type_constant`, from the operand that it is compared or combined with.
+- A shape is reused for other values of the same Python types. A value that needs another shape raises
+  `Rebind`.
 """
 
 from __future__ import annotations
@@ -39,13 +42,13 @@ from crescando.schema import DIGITS_MAX, ColumnDef, DataType
 
 
 class Unbound:
-    """Stands for a parameter's value while a statement is only prepared."""
+    """The value of a placeholder while a statement is only being prepared."""
 
 
 UNBOUND = Unbound()
 
 Value = Constant | Unbound | tuple[Constant, ...]
-"""What a placeholder is bound to: a scalar, or for IN a tuple of scalars."""
+"""The value of a placeholder: a scalar, or a tuple of scalars for IN."""
 
 
 Convert = Callable[[Constant], Constant]
@@ -61,25 +64,25 @@ def current_time() -> dt.datetime:
 
 @dataclass(frozen=True, slots=True)
 class Slot:
-    """Where one parameter of a shape comes from.
+    """The source and type of one parameter of a shape.
 
     Attributes
     ----------
     kind : DataType
         The parameter's type.
-    near : DataType or None
-        The type of what the value is compared or combined with.
+    peer_type : DataType or None
+        The type of the operand that the value is compared or combined with.
     target : ColumnDef or None
-        The column that the value is stored in, if it is.
-    source : Constant, Placeholder or a tuple of them
+        The column that the value is assigned to, if any.
+    source : Literal, Placeholder, or a tuple of constants and placeholders
     many : bool
-        Whether it is the list of an IN.
+        Whether the parameter is an IN list.
     is_fixed : bool
-        Whether no placeholder is involved.
+        Whether `source` has no placeholder.
     stored : object
-        The physical value it was bound with.
+        The physical value at the time of binding.
     convert : callable or None
-        Applied to each value before it takes its type.
+        Applied to each value before it is typed.
     """
 
     kind: DataType
@@ -93,11 +96,11 @@ class Slot:
 
 
 class Rebind(Exception):  # noqa: N818  # A signal between two functions, not an error.
-    """Values do not fit the shape their statement was bound to; bind it anew with them."""
+    """The values do not fit the cached shape, so the statement must be bound again with them."""
 
 
 def literal_type(kind: DataType) -> DataType:
-    """Give the type that parameters beside a term of type `kind` have."""
+    """Return the type of a constant that is combined with a `kind`: the widest of its family."""
     if kind.is_integer:
         return DataType.INT64
     if kind.is_decimal:
@@ -106,13 +109,10 @@ def literal_type(kind: DataType) -> DataType:
 
 
 def settle(value: Constant | Unbound, near: DataType | None) -> tuple[DataType, Any]:
-    """Give a constant's type and physical value beside a term of type `near`.
+    """Return the type and physical value of a constant that is combined with an operand of `peer_type`.
 
-    Raises
-    ------
-    TypeMismatchError
-        For malformed text of a date or timestamp, integers beyond int64, and
-        Decimals beyond 18 digits.
+    A malformed date or timestamp, an integer beyond int64 or a Decimal beyond 18 digits raises
+    `TypeMismatchError`.
     """
     if value is None or isinstance(value, Unbound):
         return (DataType.INT64 if near is None else literal_type(near)), None
@@ -144,12 +144,9 @@ def settle(value: Constant | Unbound, near: DataType | None) -> tuple[DataType, 
 
 
 def settle_list(values: Iterable[Constant], near: DataType) -> tuple[tuple[Any, ...], bool]:
-    """Give the physical values of an IN list, and whether a value that nothing equals was dropped.
+    """Return the physical values of an IN list, and whether any was dropped because it cannot match.
 
-    Raises
-    ------
-    TypeMismatchError
-        If a value cannot be compared with the type `near`.
+    A value that cannot be compared with `peer_type` raises `TypeMismatchError`.
     """
     kind = literal_type(near)
     listed: list[Any] = []
@@ -200,13 +197,7 @@ def exact_float(value: int | float | Decimal) -> float | None:
 
 
 def fit_column(value: Constant, column: ColumnDef) -> Any:
-    """Give the physical value of a constant stored in a column.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column.
-    """
+    """Return the physical value of a constant that is stored in `column`, or raise `TypeMismatchError`."""
     if value is None and not column.nullable:
         raise TypeMismatchError(f"column {column.name!r} is not nullable and cannot take NULL")
     try:
@@ -216,7 +207,7 @@ def fit_column(value: Constant, column: ColumnDef) -> Any:
 
 
 def gather(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ...]:
-    """Give the constants of an IN list whose placeholders are bound to `values`."""
+    """Return the constants of an IN list, with its placeholders replaced by `values`."""
     if isinstance(source, Placeholder):
         value = values.get(source.key, UNBOUND)
         if isinstance(value, Unbound):
@@ -239,15 +230,7 @@ def gather(source: Any, values: Mapping[int | str, Value]) -> tuple[Constant, ..
 
 
 def fill(slots: Sequence[Slot], values: Mapping[int | str, Value]) -> tuple[Any, ...]:
-    """Give an operation's parameters for a shape that is bound already.
-
-    Raises
-    ------
-    Rebind
-        If a value needs a shape of its own.
-    TypeMismatchError
-        If a value does not fit at all.
-    """
+    """Return an operation's parameters for a bound shape, or raise `Rebind` or `TypeMismatchError`."""
     return tuple(slot.stored if slot.is_fixed else _filled(slot, values) for slot in slots)
 
 
@@ -274,21 +257,16 @@ def _filled(slot: Slot, values: Mapping[int | str, Value]) -> Any:
 
 
 def filled(slot: Slot, value: object) -> Any:
-    """Give the parameter of a slot that is not fixed, for its placeholder's value; as `fill`."""
+    """Like `fill`, for one slot whose source is a placeholder."""
     return _filled(slot, {slot.source.key: _bound_value(value)})
 
 
 def bindings(
     keys: Sequence[int | str], params: Sequence[object] | Mapping[str, object]
 ) -> dict[int | str, Value]:
-    """Pair placeholders with the values a caller gave, normalised.
+    """Return the caller's normalised value for each placeholder.
 
-    Raises
-    ------
-    PredicateError
-        If values are missing or left over.
-    TypeMismatchError
-        If a value is of no column type.
+    Missing or surplus values raise `PredicateError`, and unsupported Python types `TypeMismatchError`.
     """
     given = by_key(params)
     if given.keys() != set(keys):
@@ -338,7 +316,7 @@ _PLAIN = frozenset({str, float, bool, type(None)})
 
 
 def placeholders(expressions: Iterable[Expr]) -> tuple[int | str, ...]:
-    """Give the keys of every placeholder, without duplicates, in order of appearance."""
+    """Return the distinct placeholder keys, in order of appearance."""
     found: dict[int | str, None] = {}
     for expression in expressions:
         _collect(expression, found)

@@ -112,20 +112,10 @@ class ExpressionLexer(Lexer):
 
 @lru_cache(maxsize=4096)
 def parse_where(text: str, first_positional: int = 0) -> Expr:
-    """Give the expression that a text stands for, its placeholders unbound.
+    """Parse an expression, leaving its placeholders unbound.
 
-    Parameters
-    ----------
-    text : str
-        ``?`` stands for the next value of a sequence, ``:name`` for a value of
-        a mapping; a parameter after IN may be bound to a list.
-    first_positional : int
-        Number of the first ``?``.
-
-    Raises
-    ------
-    PredicateError
-        With text and position, if it is malformed or not offered.
+    The first ``?`` has the number `first_positional`. Invalid input raises `PredicateError` with its
+    position.
 
     Examples
     --------
@@ -137,27 +127,13 @@ def parse_where(text: str, first_positional: int = 0) -> Expr:
 
 
 def parse_expression(text: str, params: Sequence[object] | Mapping[str, object] = ()) -> Expr:
-    """Give the expression that a text and its parameters stand for.
-
-    Raises
-    ------
-    PredicateError
-        As `parse_where`; also if parameters are missing or left over.
-    """
+    """Parse an expression and replace its placeholders with `params`."""
     expression = parse_where(text)
     return substitute(expression, params)
 
 
 def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, Expr], ...]:
-    """Give the columns and expressions of a SET list: ``status = ?, delay = delay + 5``.
-
-    Unquoted targets are resolved against the column `names`.
-
-    Raises
-    ------
-    PredicateError
-        As `parse_where`.
-    """
+    """Parse a SET list, such as ``status = ?, delay = delay + 5``; targets are resolved in `names`."""
     assignments: list[tuple[str, Expr]] = []
     lexer = ExpressionLexer(text)
     for tokens in _split(lexer.tokens, text):
@@ -170,13 +146,7 @@ def parse_assignments(text: str, names: Sequence[str] = ()) -> tuple[tuple[str, 
 
 @lru_cache(maxsize=4096)
 def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
-    """Give name and expression of an output column: ``upper(origin) AS o``, or without a name.
-
-    Raises
-    ------
-    PredicateError
-        As `parse_where`.
-    """
+    """Parse an output column, such as ``upper(origin) AS o``. Without an alias, its name is `text`."""
     lexer = ExpressionLexer(text, first_positional)
     tokens = lexer.tokens
     if len(tokens) > 2 and tokens[-2].is_word("as") and tokens[-1].kind in ("word", "quoted"):
@@ -185,13 +155,7 @@ def parse_output(text: str, first_positional: int = 0) -> tuple[str, Expr]:
 
 
 def substitute(expression: Expr, params: Sequence[object] | Mapping[str, object]) -> Expr:
-    """Give the expression with its placeholders replaced by values.
-
-    Raises
-    ------
-    PredicateError
-        If values are missing or left over.
-    """
+    """Replace placeholders with literals; raise `PredicateError` if values are missing or left over."""
     values = bindings(placeholders([expression]), params)
     return _substituted(expression, values) if values else expression
 
@@ -216,7 +180,7 @@ def _substituted(expression: Expr, values: Mapping[int | str, Any]) -> Expr:
 
 
 def _split(tokens: Sequence[Token], text: str) -> list[list[Token]]:
-    """Cut a token list at the commas that stand outside of parentheses."""
+    """Split tokens at the commas outside parentheses."""
     items: list[list[Token]] = [[]]
     depth = 0
     for token in tokens:

@@ -1,6 +1,6 @@
-"""SQL statements.
+"""Plans and executes SQL statements.
 
-Entry point: `executor.Executor`, behind ``Session.sql``.
-Reading order: tokens, parsing, translate, plans; the planners select, writes, insert and ddl; executor.
-Queries that are more than one scan go to `analytic`.
+`executor.Executor`, behind ``Session.sql``, parses a statement (`tokens`, `parsing`) and caches the plan that
+`select`, `writes`, `insert` or `ddl` makes of it. Queries that one scan cannot answer go to `joins` or
+`analytic`. The expression syntax is in `crescando.client.expressions`.
 """

@@ -24,7 +24,7 @@ from crescando.protocol.requests import Request
 from crescando.schema import TableSchema
 
 _WIDTHS = (1, 4, 16, 32, 72)
-"""Rows per update. A request has few enough steps only if large inputs handle several rows in each."""
+"""The possible numbers of rows per update. The smallest that keeps the request within `STEPS_MAX` is used."""
 
 
 class Excluded(ColumnName):

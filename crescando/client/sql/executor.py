@@ -1,9 +1,10 @@
-"""Runs the statements of one desk: the plan cache, retries after schema changes, and worker threads.
+"""Runs the statements of one dispatcher: the plan cache, retries after schema changes, and worker threads.
 
 A statement that is one operation is sent by the caller. For ``sql_nowait``, shared joins go to a scheduler,
 and any other statement runs in a worker. Those that write, or need a fresh catalog, share one queue, and
 later statements join it until it is empty, so that a session reads its own writes. Between BEGIN and its end,
-statements go to the transaction's desk.
+statements go to the transaction's dispatcher. A dispatcher belongs to a transaction if it is not its own
+`home`.
 """
 
 from __future__ import annotations
@@ -124,7 +125,7 @@ class _Lifted(Plan):
 
 
 class Executor:
-    """Runs SQL statements on a desk. It is thread-safe."""
+    """Runs SQL statements through a dispatcher. It is thread-safe."""
 
     def __init__(self, desk: Desk) -> None:
         self._desk = desk
@@ -187,7 +188,7 @@ class Executor:
             raise
 
     def _control(self, text: str, params: Params, timeout_s: float) -> Callable[[], None] | None:
-        """If the statement begins or ends a transaction, switch desks and return the remaining work."""
+        """If the statement begins or ends a transaction, switch dispatchers and return the remaining work."""
         verb = control_verb(text)
         if verb is None:
             return None

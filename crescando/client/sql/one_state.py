@@ -1,4 +1,4 @@
-"""Gives the subqueries of a write one state of their tables.
+"""Makes all subqueries of a write read the same log position.
 
 Subqueries do not depend on each other. Each is first started only to collect its reads, which are then sent
 together. When the write runs its subqueries, they receive these outcomes instead of reading again.
@@ -44,7 +44,7 @@ class _Collected(Exception):  # noqa: N818  # A signal, not an error.
 
 
 class _Substitute(Desk):
-    """A desk that passes all reads to `outcomes`."""
+    """A dispatcher that passes all reads to `outcomes` instead of sending them."""
 
     def __init__(self, desk: Desk) -> None:
         super().__init__(desk.backend, desk.timeout_s)
@@ -80,7 +80,7 @@ class _Collector(_Substitute):
 
 
 class _Replayer(_Substitute):
-    """Answers the collected reads in order, and then gives the run its own desk back for the write."""
+    """Returns the collected reads' outcomes in order, then restores the real dispatcher for the write."""
 
     def __init__(self, run: Run, requests: Sequence[Request], outcomes: Sequence[ReadOutcome]) -> None:
         super().__init__(run.desk)

@@ -72,7 +72,7 @@ def _member(columns: Sequence[_Column], rows: Sequence[Row], *, has_unknown: boo
     counts = [len(set(values)) for values in zip(*rows, strict=True)]
     if min(counts) > _BRANCHES_MAX and all(each.key_type for each in columns):
         return _by_key(columns, rows, has_unknown)
-    # The column with the most values, or those that form a key, are left for the lists at the end.
+    # Branch on the column with the fewest values, or on one that cannot be part of a string key.
     at = counts.index(min(counts))
     if len(columns) > 2 and counts[at] > _BRANCHES_MAX:
         at = next(n for n, each in enumerate(columns) if not each.key_type)

@@ -231,7 +231,9 @@ def row_bounds(terms: tuple[Expr, Expr], values: Values) -> tuple[int, int | Non
 
 
 class GroupClauses:
-    """The keys and aggregates that a grouped or DISTINCT query reads, and what the client makes of them."""
+    """The keys and aggregates that a grouped or DISTINCT query reads, and the clauses that the client
+    applies.
+    """
 
     def __init__(self, select: Select) -> None:
         self.names = tuple(name for name, _ in select.items)

@@ -76,7 +76,7 @@ class Subqueries:
     plans: dict[str, Plan] = field(default_factory=dict)
     count: int = 0
     has_values: bool = False
-    """Whether an expression contains one."""
+    """Whether a subquery is part of an expression, which must then be translated again with its result."""
 
 
 class WriteScope(Scope):
@@ -166,7 +166,7 @@ class WriteScope(Scope):
         return Placeholder(key)
 
     def _refuse_correlation(self, query: Node) -> None:
-        """Name the problem. A reference that this misses fails as an unknown column of the subquery."""
+        """Report a correlated subquery clearly. An undetected one fails later with an unknown column."""
         nodes = list(query.walk())
         tables = [each for each in nodes if each.key == "table" and each.this.key == "identifier"]
         labels = {each.alias_or_name.lower() for each in nodes if each.key in ("table", "tablealias")}
@@ -363,7 +363,7 @@ class Write(Operation):
 
 @dataclass(frozen=True, slots=True)
 class _Filtered:
-    """A `Flight` whose duplicate keys need not count as rejected rows."""
+    """Wraps a pending write so that skipped duplicate keys do not count as rejected rows."""
 
     flight: Flight
     skips_duplicates: bool

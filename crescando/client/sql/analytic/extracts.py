@@ -63,7 +63,7 @@ class Extract:
 
 @dataclass(frozen=True)
 class Fetch:
-    """The extracts of one query. `Desk.fetch_tables` chooses how they are read."""
+    """The extracts of one query. `Dispatcher.fetch_tables` chooses how they are read."""
 
     extracts: Sequence[Extract]
     end_s: float

@@ -38,10 +38,10 @@ DIMENSION_ROWS_MAX = 1 << 17
 """Rows that a dimension may have after its filter."""
 
 KEY_COLUMNS_MAX = 3
-"""The codes of so many key columns combine into one int64."""
+"""Maximum columns in a join key, so that their codes combine into one int64."""
 
 FEW_KEYS = 512
-"""A list of so many keys is always sent with the fact's read."""
+"""A list of at most this many keys is always sent with the fact's read."""
 
 ROW_COUNT = AggregateCall("count", None)
 
@@ -57,7 +57,7 @@ class Link:
     """The other side of each equality."""
     keys: list[Expr]
     types: list[DataType]
-    """Of `probes`."""
+    """The types of `probes`."""
     filters: list[Expr]
     names: list[str] = field(default_factory=list)
     """The columns that the client needs."""
@@ -66,7 +66,7 @@ class Link:
     is_large: bool = False
     """Whether only its filter makes the table small."""
     unfiltered_size: float = 0
-    """The groups or rows of the last fact read that the keys did not filter."""
+    """The number of groups or rows in the last fact read that these keys did not filter."""
 
     @property
     def is_negated(self) -> bool:
@@ -99,12 +99,14 @@ class Access(NamedTuple):
 
 
 class Layout:
-    """The constructor raises `Unshared` unless equalities connect every table to `fact`.
+    """The reads and client-side expressions of a join with `fact` as its large table.
+
+    The constructor raises `UnshareableError` unless equalities connect every table to `fact`.
 
     Attributes
     ----------
     columns : dict of Expr
-        The expressions on the fact that its reads return, by the names that they have in the client.
+        The expressions on the fact that its reads return, by their names in the client (``#0``, ``#1``, ...).
     aggregates : dict of AggregateCall
         Those that storage computes, by name; the first counts rows.
     order : list of (str, bool)
@@ -151,7 +153,10 @@ class Layout:
         return ColumnName(name)
 
     def _split(self, term: Expr) -> Expr:
-        """Return an expression for the client. Parts of one are not sent: their types depend on the rest."""
+        """Return the client's version of an expression; storage computes it only if it reads just the fact.
+
+        Subexpressions are not pushed down, because their types depend on the rest.
+        """
         if tables_of(term) == {self.fact.number}:
             return self._fact_column(term)
         return with_columns(term, lambda each: self._fact_column(each) if self._is_on_fact(each) else each)
@@ -211,7 +216,9 @@ class Layout:
         return self._dimension_reads[key].request(values)
 
     def access(self, dimensions: Sequence[Dimension], *, may_push: bool, is_sorted: bool) -> Access:
-        """Send the keys that are few, or far fewer than the groups or rows that they would spare."""
+        """Choose how to read the fact. Keys are sent if they are few, or far fewer than the rows they
+        exclude.
+        """
         pushed, probed = [], []
         for link, dimension in zip(self.links, dimensions, strict=True):
             n_keys = max([0, *(len(dimension.keys[n].values) for n in link.pushable)])

@@ -28,7 +28,8 @@ CHOICE_S = 5.0
 """How long the choice of the fact, or of DuckDB, holds before the tables are counted again."""
 
 DOUBTS = (Unshared, StatementError, ReadFailedError, ReadLostError, RefusedError, SchemaChanged)
-"""After these, DuckDB decides: it reports the error in the user's terms, or never evaluates the row."""
+"""Errors after which DuckDB runs the query. It reports them in the user's terms, or never evaluates the row.
+"""
 
 Read = Callable[[Sequence[Request]], Steps[Sequence[Pending]]]
 """Sends reads as one batch and waits for all of them."""
@@ -73,7 +74,7 @@ class Layouts:
         self._choice = None, time.monotonic() + CHOICE_S
 
     def choose(self, read: Read, values: Values) -> Steps[Layout]:
-        """Return the layout whose dimensions are small, or raise `Unshared`."""
+        """Return the layout whose dimensions are small, or raise `UnshareableError`."""
         layout, until_s = self._choice
         if time.monotonic() >= until_s:
             tables = self._query.tables
@@ -104,7 +105,7 @@ class Layouts:
 
 
 class SharedJoin(Plan):
-    """A query that a `Scheduler` can execute. Its own `run` is the path through DuckDB."""
+    """A query that a `JoinScheduler` can execute. Its own `run` is the fallback to DuckDB."""
 
     def __init__(self, context: Context, layouts: Layouts) -> None:
         super().__init__(context)

@@ -55,7 +55,7 @@ class _Names:
 
 
 class JoinQuery(Select):
-    """A SELECT on several tables. The constructor raises `Unshared` or `StatementError` for other forms."""
+    """A SELECT on several tables. Unsupported forms raise `UnshareableError` or `StatementError`."""
 
     def __init__(self, context: Context, node: Node) -> None:
         self._catalog = context.catalog

@@ -94,7 +94,7 @@ class _FactRead(NamedTuple):
 
 
 class Round:
-    """`publish` receives the statements that have an outcome, some at a time."""
+    """Executes statements of one join together. `publish` is called with each group that has an outcome."""
 
     def __init__(
         self,

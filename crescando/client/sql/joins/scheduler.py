@@ -27,7 +27,7 @@ ROUND_MAX = 256
 """Statements in one round."""
 
 LINGER_S, TURN_S = 0.002, 0.02
-"""How long a thread's statements are collected, and at most those of an event loop's iteration."""
+"""How long statements are collected for a round: from a plain thread, and at most from an event loop."""
 
 WORKERS = 2
 """Rounds of one session whose results are built at a time."""
