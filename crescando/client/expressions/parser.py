@@ -52,7 +52,7 @@ _STATEMENT_ONLY = {
     **dict.fromkeys("$?", "write ? or :name for a parameter"),
 }
 _FIND_STATEMENT_ONLY = re.compile(
-    rf"""{STRING}|{QUOTED}|['"].*|{NUMBER}|\w++|(--|/\*|[;.$]|\?(?=\d))""", re.DOTALL
+    rf"""(?:{STRING}|{QUOTED}|{NUMBER}|\w++|(?!--|/\*|\?\d)[^;.$'"])*+(--|/\*|[;.$?])"""
 )
 
 
@@ -71,11 +71,10 @@ class ExpressionLexer(Lexer):
                 text,
                 LENGTH_MAX,
             )
-        for found in _FIND_STATEMENT_ONLY.finditer(text):
-            if found[1]:
-                raise PredicateError(
-                    f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start()
-                )
+        if found := _FIND_STATEMENT_ONLY.match(text):
+            raise PredicateError(
+                f"unexpected {found[1]!r}: {_STATEMENT_ONLY[found[1]]}", text, found.start(1)
+            )
         try:
             super().__init__(text, first_positional)
         except SqlError as error:

@@ -304,7 +304,10 @@ class Translator:
 
     def _cast(self, node: Node) -> Expr:
         self._only(node, "this", "to", "_type")
-        return self.expression(node.this).cast(node.args["to"].args["kind"])
+        kind = node.args["to"].args.get("kind")
+        if not isinstance(kind, DataType):
+            raise self._refusal(node, "write CAST(value AS type)")
+        return self.expression(node.this).cast(kind)
 
     def _extract(self, node: Node) -> Expr:
         self._only(node, "this", "expression")
