@@ -20,7 +20,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "administration.verbs": ("administration.api",),
     "administration.wishes": ("administration.requests",),
     "assembly": ("composition.assembly",),
-    "backend": ("composition.backend",),
+    "backend": ("backend.loop_backend",),
     "client.answer": ("client.data.answer",),
     "client.arrow": ("client.data.arrow",),
     "client.base": (
@@ -69,6 +69,9 @@ MOVED: dict[str, tuple[str, ...]] = {
     "closing": ("cluster.closing",),
     "cluster": ("cluster.embedded",),
     "clusterfile": ("nodes.clusterfile",),
+    "composition.backend": ("backend.loop_backend",),
+    "composition.client_queue": ("backend.queue",),
+    "composition.reconnecting": ("backend.reconnecting",),
     "engine.aggregate": ("engine.expressions.aggregate",),
     "engine.answers": ("engine.scan.results",),
     "engine.arcs": ("engine.statement.arcs",),
@@ -231,7 +234,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "sql.translate": ("client.expressions.translate",),
     "sql.where": ("client.expressions.parser",),
     "standbys": ("cluster.standbys",),
-    "submitted": ("composition.client_queue",),
+    "submitted": ("backend.queue",),
     "testing.attempt": ("testing.harness.attempt",),
     "testing.checkers": ("testing.checks.checkers",),
     "testing.cluster": ("testing.simulation.cluster",),
@@ -262,7 +265,7 @@ MOVED: dict[str, tuple[str, ...]] = {
     "testing.verdict": ("testing.harness.verdict",),
     "testing.workload": ("testing.checks.workload",),
     "testing.world": ("testing.harness.world",),
-    "unsettled": ("composition.client_queue",),
+    "unsettled": ("backend.driver",),
     "wire": ("protocol.codec",),
 }
 """Each old module path and the modules that now hold its names, relative to ``crescando``."""

@@ -20,6 +20,7 @@ from typing import Any
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ClusterStatus, ProcessStatus
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.store import Store
@@ -27,7 +28,6 @@ from crescando.cluster.closing import close_at_exit
 from crescando.cluster.router_group import RouterGroup
 from crescando.cluster.standbys import Standbys
 from crescando.composition.assembly import Assembly
-from crescando.composition.backend import LoopBackend
 from crescando.composition.components import Components
 from crescando.composition.durable import LocalStore
 from crescando.composition.hosting import Processes

@@ -20,14 +20,14 @@ from typing import Any, TypeVar
 from crescando.administration.api import Administration
 from crescando.administration.replicas import READ_REPLICA_S, live_replicas, read_replica
 from crescando.administration.status import ProcessStatus
+from crescando.backend.loop_backend import LoopBackend
+from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.data.answer import Answer
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.store import Store
 from crescando.cluster.closing import close_at_exit
-from crescando.composition.backend import LoopBackend
 from crescando.composition.components import Components, make_client, make_client_transport
-from crescando.composition.reconnecting import ReconnectingBackend
 from crescando.errors import (
     CredentialsError,
     CrescandoError,

@@ -1,5 +1,5 @@
 """The composition root, and the adapters that host cores in an event loop.
 
 Entry point: `components.Components` and `assembly.Assembly`.
-Reading order: components, assembly, hosting, backend, client_queue.
+Reading order: components, assembly, hosting.
 """

@@ -7,7 +7,7 @@ from concurrent.futures import Future
 from typing import Any, cast
 
 from crescando.administration.queries import Questions
-from crescando.composition.backend import LoopBackend
+from crescando.backend.loop_backend import LoopBackend
 from crescando.protocol.messages import RANGES_WEIGHED, Weigh, Weighs
 from crescando.routing.rubberband.config import Rubberband
 from crescando.types import KeyRange, ProcessId

@@ -104,16 +104,12 @@ class EngineBackend:
     def request_bytes_max(self) -> int:
         return REQUEST_BYTES_MAX
 
-    def submit(self, request: Request, pending: Pending) -> None:
-        self._check()
-        self._number += 1
-        pending.number = self._number
-        self._send(request, pending)
-
     def make_room(self) -> None:
         """Nothing waits."""
 
-    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer=False
+    ) -> None:
         self._check()
         for pending in pendings:
             pending.number = self._number = self._number + 1

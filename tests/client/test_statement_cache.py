@@ -37,8 +37,8 @@ every_type = pytest.mark.parametrize("kind", [*DataType, DataType.decimal(9, 2)]
 class Recorder(EngineBackend):
     """Records the last request instead of executing it."""
 
-    def submit(self, request, pending):
-        self.last = request
+    def submit_batch(self, requests, pendings, *, may_defer=False):
+        (self.last,) = requests
 
 
 def table_of(kind, key):
@@ -131,13 +131,13 @@ def test_a_completed_write_releases_its_rows(monkeypatch):
     with crescando.open() as store:
         table = store.create_table("t", like={"id": [1]}, primary_key="id")
         backend, arrays = table._desk.backend, []
-        submit = backend.submit
+        submit = backend.submit_batch
 
-        def record(request, pending):
-            arrays.append(weakref.ref(request.parameters[0].values))
-            submit(request, pending)
+        def record(requests, pendings, **options):
+            arrays.append(weakref.ref(requests[0].parameters[0].values))
+            submit(requests, pendings, **options)
 
-        monkeypatch.setattr(backend, "submit", record)
+        monkeypatch.setattr(backend, "submit_batch", record)
         handle = table.insert({"id": np.arange(100)})
         with store.transaction() as transaction:
             step = transaction.table("t").insert({"id": np.arange(100, 300)})

@@ -12,11 +12,11 @@ import pytest
 
 import crescando
 from crescando import Store
+from crescando.backend.queue import BACKLOG_MAX
 from crescando.client.futures.slices import STRETCH
-from crescando.composition.client_queue import AHEAD
 from tests.cluster.test_failures import wait_for
 
-MANY = AHEAD + 3 * STRETCH
+MANY = BACKLOG_MAX + 3 * STRETCH
 
 
 @pytest.fixture
@@ -47,10 +47,10 @@ def stuck(store: Store[Any]) -> Iterator[threading.Event]:
 
 def _wait_until_far_ahead(store: Store[Any], thread: threading.Thread) -> None:
     """See a thread submit as much as may wait, and no more."""
-    wait_for(lambda: store.in_flight() >= AHEAD, "it submits", 60)
+    wait_for(lambda: store.in_flight() >= BACKLOG_MAX, "it submits", 60)
     thread.join(0.5)
     assert thread.is_alive()
-    assert store.in_flight() == AHEAD
+    assert store.in_flight() == BACKLOG_MAX
 
 
 def test_a_thread_waits_for_the_loop_and_all_is_answered(store: Store[Any], stuck: threading.Event) -> None:
@@ -67,7 +67,7 @@ def test_a_thread_waits_for_the_loop_and_all_is_answered(store: Store[Any], stuc
 
 def test_less_than_that_waits_for_nobody(store: Store[Any], stuck: threading.Event) -> None:
     read = store.table("numbers").prepare_select(["n"], "n = ?")
-    handles = read.many([(3,)] * AHEAD)
+    handles = read.many([(3,)] * BACKLOG_MAX)
     stuck.set()
     assert {tuple(handle.result().rows()) for handle in handles} == {((3,),)}
 
@@ -103,9 +103,9 @@ def test_a_store_that_is_closed_meanwhile_ends_the_wait(store: Store[Any], stuck
 def test_a_store_is_closed_while_operations_end(store: Store[Any], stuck: threading.Event) -> None:
     """Whoever looks for one to wait for may be interrupted, by the collector too."""
     read = store.table("numbers").prepare_select(["n"], "n = ?")
-    read.many([(1,)] * AHEAD)
+    read.many([(1,)] * BACKLOG_MAX)
     operations = store._desk.backend._operations  # type: ignore[attr-defined]
-    ending = list(operations)[AHEAD // 2 :]
+    ending = list(operations)[BACKLOG_MAX // 2 :]
     thresholds = gc.get_threshold()
 
     def end_one(*_: object) -> None:

@@ -53,13 +53,9 @@ def increment(session):
 def busy(shared, store, monkeypatch):
     """Increment before each submission of the session, and split the first one of several reads."""
     backend, splits = store._desk.backend, [True]
-    submit, submit_batch = backend.submit, backend.submit_batch
+    submit_batch = backend.submit_batch
 
-    def one(request, pending):
-        increment(shared)
-        submit(request, pending)
-
-    def several(requests, pendings):
+    def several(requests, pendings, **options):
         increment(shared)
         if len(requests) > 1 and splits and splits.pop():
             submit_batch(requests[:1], pendings[:1])
@@ -67,9 +63,8 @@ def busy(shared, store, monkeypatch):
                 time.sleep(0.001)
             several(requests[1:], pendings[1:])
         else:
-            submit_batch(requests, pendings)
+            submit_batch(requests, pendings, **options)
 
-    monkeypatch.setattr(backend, "submit", one)
     monkeypatch.setattr(backend, "submit_batch", several)
 
 
@@ -181,8 +176,7 @@ def test_composite_keys_are_addressed_exactly(shared, store, kind):
 def stalled(store, monkeypatch):
     """Hold back the session's submissions until the returned function is called."""
     backend, held = store._desk.backend, []
-    monkeypatch.setattr(backend, "submit", lambda request, pending: held.append(([request], [pending])))
-    monkeypatch.setattr(backend, "submit_batch", lambda *batch: held.append(batch))
+    monkeypatch.setattr(backend, "submit_batch", lambda *batch, **_: held.append(batch))
 
     def resume():
         monkeypatch.undo()
@@ -330,9 +324,9 @@ def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
     program = """
         import asyncio, multiprocessing, sys, threading, time
         import crescando
-        from crescando.composition.backend import LoopBackend
+        from crescando.backend.loop_backend import LoopBackend
 
-        def slow(backend, submitted, take=LoopBackend._take):
+        def slow(backend, submitted, take=LoopBackend._on_dequeued):
             time.sleep(0.3 if is_ending.is_set() else 0)
             take(backend, submitted)
 
@@ -358,7 +352,7 @@ def test_pending_writes_of_every_kind_finish_at_exit(tmp_path):
             other.sql_nowait("INSERT INTO t VALUES (5)")
             other.create_table_nowait("u", like={"id": [1]}, primary_key="id")
 
-        is_ending, LoopBackend._take = threading.Event(), slow
+        is_ending, LoopBackend._on_dequeued = threading.Event(), slow
         process = multiprocessing.get_context("fork").Process(target=child)
         process.start()
         process.join()
@@ -378,7 +372,7 @@ def test_a_slow_write_reaches_the_disk_of_a_store_that_is_never_closed(tmp_path)
     program = """
         import sys, time
         import crescando
-        from crescando.composition.backend import LoopBackend
+        from crescando.backend.loop_backend import LoopBackend
 
         table = crescando.open(sys.argv[1]).create_table("t", like={"id": [1]}, primary_key="id")
         request = LoopBackend._request

@@ -401,7 +401,7 @@ def test_a_client_that_ends_a_load_whose_bytes_nobody_has_holds_up_nobody(
     request = Request(
         Shape(Kind.UPDATE, schema.id, schema.version), (), (FULL_RING,), order=encode_chunk(chunk)
     )
-    backend.submit(request, Pending())
+    backend.submit_batch([request], [Pending()])
     commit = CommitLoad(load.ticket.load, schema.id, "lies", -1, (Winner(0, 7, 1, 5),))
     for end in (commit, CloseLoad(load.ticket.load), commit):
         ordered = backend.order(end, lambda number: None)

@@ -13,8 +13,8 @@ import numpy as np
 import pytest
 
 import crescando
+from crescando.backend.loop_backend import LoopBackend
 from crescando.cli.main import main
-from crescando.composition.backend import LoopBackend
 from crescando.durability import backup as backups
 from crescando.durability.format import VERSION
 from crescando.errors import DiskError, MemoryFullError, SpecError

@@ -313,9 +313,8 @@ class Load:
                 end = LoadEnd(kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged)
                 pending = self._pendings[kind] = Pending()
                 shape = Shape(Kind.UPDATE, ticket.table_id, ticket.version)
-                self._desk.backend.submit(
-                    Request(shape, (), (FULL_RING,), load=end, schema=self._schema), pending
-                )
+                request = Request(shape, (), (FULL_RING,), load=end, schema=self._schema)
+                self._desk.backend.submit_batch((request,), (pending,))
             return pending
 
 
@@ -496,7 +495,7 @@ class StagedPart:
         )
         shape, pending = Shape(Kind.UPDATE, ticket.table_id, ticket.version), Pending()
         request = Request(shape, (), chunk.ranges, load=staged, schema=self._chunks.schema)
-        self._desk.backend.submit(request, pending)
+        self._desk.backend.submit_batch((request,), (pending,))
         self._digests.append(digest)
         self._n_rows += chunk.n_rows
         self._open.append((len(chunk.payload), request, pending))
@@ -510,7 +509,7 @@ class StagedPart:
         for index, (n_bytes, request, pending) in enumerate(tuple(self._open)):
             if pending.outcome.done() and isinstance(pending.exception(), MemoryFullError):
                 self._fault, again = BROKEN_OFF, Pending()
-                self._desk.backend.submit(request, again)
+                self._desk.backend.submit_batch((request,), (again,))
                 self._open[index], self._fault = (n_bytes, request, again), ""
         self._is_refused = False
 

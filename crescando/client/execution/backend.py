@@ -41,10 +41,10 @@ class Backend(Protocol):
     """
 
     timeout_s: float
+    """How long unsent work waits for a lost connection."""
 
     catalog_changes: set[Future[Any]]
     """The requests to create, alter or drop a table that have not completed."""
-    """How long unsent work waits for a lost connection."""
 
     on_change: dict[int, Callable[[], None]]
     """By table id, what to call in the store's thread when a storage process signals changes."""
@@ -59,10 +59,14 @@ class Backend(Protocol):
         """How long a request may be: longer ones must not be submitted."""
         ...
 
-    def submit(self, request: Request, pending: Pending) -> None:
-        """Submit one data operation, and keep `pending`, which gets its number.
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        """Submit one or more data operations in order. Each `Pending` receives its number now, and its result
+        later.
 
-        In an event loop it sets off at the end of the loop's turn, with what the turn's other tasks submit.
+        With `may_defer`, the operations may wait for others to share a message: until the end of the caller's
+        event loop iteration, or while the calling thread keeps submitting. `hurry` ends that wait.
 
         Raises
         ------
@@ -75,16 +79,6 @@ class Backend(Protocol):
         """Let a thread wait that is far ahead of the store's loop: to be called between two of many batches.
 
         In an event loop, which must not wait, it does nothing.
-        """
-        ...
-
-    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
-        """Like `submit`, for several operations in order, which are sent without delay.
-
-        Raises
-        ------
-        ClosedError
-            If the session or store is closed.
         """
         ...
 

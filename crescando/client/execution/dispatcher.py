@@ -260,11 +260,14 @@ class Desk:
         return flights
 
     def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
-        """Submit one operation; as `send`."""
+        """Like `send` for one operation, which may wait briefly to share a message with others.
+
+        Skipping the slicing in `send` saves about 10% of a pipelined statement's CPU time.
+        """
         if self._is_closed or self._generation != _process.generation:
             self.check_usable()
         sent = Sent(source, inputs, self)
-        self.backend.submit(request, sent)
+        self.backend.submit_batch((request,), (sent,), may_defer=True)
         return sent
 
     def send_together(self, requests: Sequence[Request]) -> Any:
@@ -383,7 +386,7 @@ class Sent(Pending, gc=False, eq=False):
             request, finish = source.rebind(inputs, catalog)
             schemas = [catalog[schema.name] for schema in source.schemas]
             pending = Sent(_Rebound(source, schemas, count + 1), inputs, self._desk)
-            self._desk.backend.submit(request, pending)
+            self._desk.backend.submit_batch((request,), (pending,), may_defer=True)
             second.set_result((pending, finish))
         except (StatementError, PluginError) as error:
             second.set_exception(error)

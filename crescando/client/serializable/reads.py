@@ -71,11 +71,10 @@ class Sender:
 
     def send(self, requests: Sequence[Request]) -> list[Pending]:
         """Submit operations in one batch."""
-        pendings, backend = [Pending() for _ in requests], self.home.backend
-        if len(requests) == 1 and _get_running_loop() is not None:
-            backend.submit(requests[0], pendings[0])  # It shares a batch with those of other tasks.
-        else:
-            backend.submit_batch(requests, pendings)
+        pendings = [Pending() for _ in requests]
+        # In an event loop, a single operation shares a message with those of other tasks.
+        may_defer = len(requests) == 1 and _get_running_loop() is not None
+        self.home.backend.submit_batch(requests, pendings, may_defer=may_defer)
         if len(self._sent) > 64:
             self._sent = [each for each in self._sent if not each.done()]
         self._sent += pendings

@@ -31,7 +31,7 @@ from crescando.protocol.loads import (
 )
 from crescando.protocol.requests import LoadEnd, Request, StagedChunk
 from crescando.roles.client.reads.config_cache import KnownLayout
-from crescando.roles.client.tracking.records import Completion, Executed, Told, Waiting
+from crescando.roles.client.tracking.records import Asked, Completion, Executed, Told, Waiting
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import Config, Refusal
 from crescando.routing.batch import Message
@@ -107,13 +107,9 @@ class Beside:
         """How many steps are not ordered."""
         return len(self._waiting) + len(self._open)
 
-    def take(self, asked: Collection[Waiting]) -> Collection[Waiting]:
-        """Take the steps of loads among what is asked; gives the rest."""
-        steps = [each for each in asked if each[1].load is not None]
-        if not steps:
-            return asked
-        self._waiting.extend(steps)
-        return [each for each in asked if each[1].load is None]
+    def append(self, steps: Asked) -> None:
+        """Queue steps of loads."""
+        self._waiting += steps.each()
 
     def finish(self, told: Iterable[Told]) -> None:
         """Let the bytes of chunks go that have their outcome."""
@@ -182,10 +178,10 @@ class Beside:
 
     # A turn's end.
 
-    def flush(self, now_s: float, lead: ProcessId | None, reachable: Collection[ProcessId]) -> list[Waiting]:
-        """Give what is ordered now."""
+    def flush(self, now_s: float, lead: ProcessId | None, reachable: Collection[ProcessId]) -> list[Asked]:
+        """Return the steps that can now enter the log, one per batch, because a commit is sent alone."""
         self._now_s = now_s
-        ordered: list[Waiting] = []
+        ordered: list[Asked] = []
         self._let_in(now_s)
         for step in list(self._open.values()):
             fault = self._find_owners(step)
@@ -194,7 +190,7 @@ class Beside:
                 self._ended.append(Completion(step.token, error=fault))
             elif step.config is not None and not step.due_s:
                 self._close(step)
-                ordered.append((step.token, self._ordered(step)))
+                ordered.append(Asked.of_one(step.token, self._ordered(step)))
             elif now_s >= step.asked_s + self.limits.beside_s:
                 self._close(step)
                 self._ended.append(Completion(step.token, error=self._overdue(step)))

@@ -14,7 +14,7 @@ answers, only basic reads are taken, and nobody waits for what was ordered.
 from __future__ import annotations
 
 import itertools
-from collections.abc import Callable, Collection, Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from operator import attrgetter
 from typing import Any
 
@@ -44,7 +44,7 @@ from crescando.roles.client.config_requests import Configurations
 from crescando.roles.client.liveness import Contact, QuorumWatch, Reconnects
 from crescando.roles.client.outcomes import GivenUp, Inquiries, Receipts
 from crescando.roles.client.queue import Requests
-from crescando.roles.client.reads.direct import DirectReads, basic_apart
+from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.reads.replica import ANSWERS, no_session
 from crescando.roles.client.tracking.in_flight import InFlight
 from crescando.roles.client.tracking.in_flight_batches import Runs
@@ -145,23 +145,22 @@ class Client:
         return ClosedError(self._closed) if self._closed else self._watch.hopeless
 
     def request(self, token: int, request: Request) -> None:
-        """Take a data operation; it is submitted with the turn's others."""
-        self.request_all(((token, request),))
+        """Call `request_batch` with a batch of one."""
+        self.request_batch(Asked.of_one(token, request))
 
-    def request_all(self, asked: Collection[tuple[int, Request]]) -> None:
-        """Take data operations in their order; as `request`."""
+    def request_batch(self, batch: Asked) -> None:
+        """Queue data operations behind all earlier ones; `flush` sends them."""
         refusal = self._refusal
-        if refusal is not None:
-            asked, refused = basic_apart(asked) if not self._closed else ([], asked)
-            self._completions += [Completion(token, error=refusal) for token, _ in refused]
-        asked = self._beside.take(asked)
-        if asked:
-            self._requests.take(asked)
-
-    def request_together(self, asked: Asked) -> None:
-        """Take data operations that were asked for together, behind all others; as `request`."""
-        if self._refusal is not None or not self._requests.take_together(asked):
-            self.request_all(asked.each())
+        for route, part in batch.split_by_route():
+            # Storage processes keep serving basic reads for a while after the routers lose their quorum.
+            if refusal is not None and (self._closed or route != "basic"):
+                self._completions += [Completion(token, error=refusal) for token in part.tokens]
+            elif route == "sequential":
+                self._requests.append(part)
+            elif route == "load":
+                self._beside.append(part)
+            else:
+                self._requests.append_direct(part)
 
     def configure(self, token: int, payload: bytes) -> int | None:
         """Submit a configuration message, behind everything requested before; gives its number if it is."""
@@ -319,7 +318,8 @@ class Client:
         if self._receipts.has_cancelled:
             self._call_off()
         if beside or beside.wake_at_s is not None:
-            self._requests.take(beside.flush(now_s, self.multicast.lead, self.reachable))
+            for step in beside.flush(now_s, self.multicast.lead, self.reachable):
+                self._requests.append(step)
         self._submit_waiting(now_s)
         if direct.is_active:
             self._send_direct(now_s)
@@ -466,12 +466,14 @@ class Client:
         else:
             del self._operations[operation.number]
             self._resubmissions.pop(operation.token, None)
-        if completion.error is None:
-            self._seen = max(self._seen, operation.latest)
-        if not operation.is_stable and completion.error is None:
-            # A read's answer proves that its message is ordered on a majority.
-            self._completions.append(Completion(operation.token, is_stable=True))
-        self._completions.append(completion)
+        if completion.error is not None:
+            self._completions.append(completion)
+            return
+        self._seen = max(self._seen, operation.latest)
+        if not operation.is_stable:
+            # A read's result proves that a majority has ordered its message.
+            self._completions.append(Stable((operation.token,)))
+        self._completions.append(Executed((operation.token,), (completion.outcome,)))
 
     def _fail(self, operation: InFlight, error: Exception) -> None:
         self._complete(operation, Completion(operation.token, error=error))
@@ -487,7 +489,7 @@ class Client:
             if not operation.is_stable:
                 operation.is_stable, operation.stable_s = True, now_s
                 self._inquiries.expect(now_s)
-                self._completions.append(Completion(operation.token, is_stable=True))
+                self._completions.append(Stable((operation.token,)))
                 if not operation.missing:
                     self._finish_if_done(operation)
 
@@ -604,7 +606,7 @@ class Client:
         del self._operations[operation.number]
         self._parts.end_read(operation.number)
         self.resubmitted += 1
-        self._requests.take_first((operation.token, operation.request))
+        self._requests.prepend(Asked.of_one(operation.token, operation.request))
 
     # Asking the owners.
 

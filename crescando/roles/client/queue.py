@@ -8,22 +8,13 @@ for before them, which is why writes are counted here.
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Collection, Set
-from itertools import groupby
-from operator import attrgetter
+from collections.abc import Set
 
-from crescando.protocol.requests import Alike
 from crescando.roles.client.reads.direct import DirectReads
 from crescando.roles.client.tracking.in_flight import READ
 from crescando.roles.client.tracking.in_flight_batches import WRITE, Run
 from crescando.roles.client.tracking.payload import Encodings, Packing
 from crescando.roles.client.tracking.records import Asked, Behind, Waiting
-
-_ISOLATION = attrgetter("isolation")
-
-
-def _isolation_of(asked: Waiting) -> str:
-    return asked[1].isolation
 
 
 class Requests:
@@ -41,7 +32,7 @@ class Requests:
     """
 
     def __init__(self, direct: DirectReads) -> None:
-        self._waiting: deque[Waiting | Asked] = deque()
+        self._waiting: deque[Asked] = deque()
         self.last_write = 0
         self._direct = direct
         self._encodings: Encodings = {}
@@ -53,17 +44,15 @@ class Requests:
     def __len__(self) -> int:
         return self._n_waiting
 
-    def take(self, asked: Collection[Waiting]) -> None:
-        """Take requests, behind all others."""
-        requests = [request for _, request in asked]
-        if set(map(_ISOLATION, requests)) == {"sequential"}:
-            self._take_ordered(asked)
-            return
-        for isolation, some in groupby(asked, _isolation_of):
-            if isolation == "sequential":
-                self._take_ordered(list(some))
-                continue
-            self._direct.request(list(some), self._behind())
+    def append(self, batch: Asked) -> None:
+        """Queue operations that go through the log."""
+        self._n_waiting += len(batch.tokens)
+        self._n_asked += len(batch.tokens) - batch.n_reads()
+        self._waiting.append(batch)
+
+    def append_direct(self, reads: Asked) -> None:
+        """Pass on snapshot or basic reads, which must see the writes queued so far."""
+        self._direct.request(reads.each(), self._behind())
 
     def _behind(self) -> Behind:
         """Give the place behind the last write; reads between two writes share it."""
@@ -75,35 +64,10 @@ class Requests:
             self._place = self._n_asked, behind
         return self._place[1]
 
-    def _take_ordered(self, asked: Collection[Waiting]) -> None:
-        self._count(len(asked), [request.shape.kind for _, request in asked].count(READ))
-        self._waiting.extend(asked)
-
-    def take_together(self, asked: Asked) -> bool:
-        """Take requests behind all others if they all go through the order; False if not."""
-        requests, n = asked.requests, len(asked)
-        if type(requests) is Alike:
-            if requests.isolation != "sequential":
-                return False
-            n_reads = n if requests.shape.kind is READ else 0
-        else:
-            n_reads = 0
-            for request in requests:
-                if request.isolation != "sequential" or request.load is not None:
-                    return False
-                n_reads += request.shape.kind is READ
-        self._count(n, n_reads)
-        self._waiting.append(asked)
-        return True
-
-    def _count(self, n: int, n_reads: int) -> None:
-        self._n_waiting += n
-        self._n_asked += n - n_reads
-
-    def take_first(self, asked: Waiting) -> None:
-        """Take a read that is asked for again, before all others."""
-        self._n_waiting += 1
-        self._waiting.appendleft(asked)
+    def prepend(self, reads: Asked) -> None:
+        """Queue reads that are retried, ahead of all other operations."""
+        self._n_waiting += len(reads)
+        self._waiting.appendleft(reads)
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[Packing, Run]:
         """Take what goes into the next submission, as `Packing`; its messages are numbered from `first`."""
@@ -124,34 +88,30 @@ class Requests:
 
     def clear(self) -> list[int]:
         """Forget what waits; gives what the user calls it."""
-        tokens: list[int] = []
-        for asked in self._waiting:
-            tokens += asked.tokens if isinstance(asked, Asked) else asked[:1]
+        tokens = [token for batch in self._waiting for token in batch.tokens]
         self._waiting.clear()
         self._n_waiting = 0
         return tokens
 
     def take_all(self) -> list[Waiting]:
         """Remove and return the waiting requests, in order."""
-        taken = [
-            one for asked in self._waiting for one in (asked.each() if isinstance(asked, Asked) else (asked,))
-        ]
+        taken = [operation for batch in self._waiting for operation in batch.each()]
         self.clear()
         return taken
 
     def call_off(self, tokens: Set[int]) -> list[int]:
         """Forget the reads among some operations, if they wait still; gives what the user calls them."""
         unsent: list[int] = []
-        left: deque[Waiting | Asked] = deque()
-        for asked in self._waiting:
-            if isinstance(asked, Asked) and tokens.isdisjoint(asked.tokens):
-                left.append(asked)
+        left: deque[Asked] = deque()
+        for batch in self._waiting:
+            if tokens.isdisjoint(batch.tokens):
+                left.append(batch)
                 continue
-            for one in asked.each() if isinstance(asked, Asked) else (asked,):
-                if one[0] in tokens and one[1].shape.kind is READ:
-                    unsent.append(one[0])
+            for token, request in batch.each():
+                if token in tokens and request.shape.kind is READ:
+                    unsent.append(token)
                 else:
-                    left.append(one)
+                    left.append(Asked.of_one(token, request))
         if unsent:
             self._waiting = left
             self._n_waiting -= len(unsent)

@@ -13,6 +13,7 @@ from dataclasses import replace
 from functools import partial
 from typing import Any, cast
 
+from crescando.backend.reconnecting import ReconnectingBackend
 from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.waiting import Steps
@@ -20,7 +21,6 @@ from crescando.client.store import Session
 from crescando.composition.assembly import Assembly
 from crescando.composition.components import make_client
 from crescando.composition.durable import LocalStore
-from crescando.composition.reconnecting import ReconnectingBackend
 from crescando.engine.base import Engine
 from crescando.errors import DiskError
 from crescando.process import ProcessCore
@@ -123,18 +123,13 @@ class _Recorder:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._inner, name)
 
-    def submit(self, request: Request, pending: Pending) -> None:
-        self._inner.submit(request, pending)
-        self._record(pending)
-
-    def submit_batch(self, requests: Sequence[Request], pendings: Sequence[Pending]) -> None:
-        self._inner.submit_batch(requests, pendings)
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        self._inner.submit_batch(requests, pendings, may_defer=may_defer)
         for pending in pendings:
-            self._record(pending)
-
-    def _record(self, pending: Pending) -> None:
-        self._on_sent(pending)
-        pending.add_done_callback(self._on_done)
+            self._on_sent(pending)
+            pending.add_done_callback(self._on_done)
 
     def _on_done(self, pending: Pending) -> None:
         if pending.exception() is None and isinstance(outcome := pending.result(), ReadOutcome):

@@ -47,8 +47,8 @@ class Slow:
         self.sent: list[tuple[Request, Pending]] = []
         self.controls: list[tuple[str, Future[None]]] = []
 
-    def submit(self, request: Request, pending: Pending) -> None:
-        self.sent.append((request, pending))
+    def submit_batch(self, requests, pendings) -> None:
+        self.sent += zip(requests, pendings, strict=True)
 
     def hurry(self) -> None:
         """Nothing waits for a turn's end."""
@@ -170,11 +170,11 @@ def test_a_part_with_a_row_that_is_too_long_gives_no_receipt(
 def test_what_is_interrupted_while_rows_are_sent_gives_no_receipt(
     slow: Slow, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    def interrupted(request: Request, pending: Pending) -> None:
+    def interrupted(requests, pendings) -> None:
         raise KeyboardInterrupt
 
     staged = part(slow)
-    monkeypatch.setattr(slow, "submit", interrupted)
+    monkeypatch.setattr(slow, "submit_batch", interrupted)
     with pytest.raises(KeyboardInterrupt):
         staged.write(keys(range(10)))
     with pytest.raises(StatementError, match="it was interrupted"):

@@ -18,9 +18,9 @@ from typing import Any
 import msgspec
 
 import crescando
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.cluster.remote import RemoteCluster
-from crescando.composition.backend import LoopBackend
 from crescando.engine.statement.shape import Kind
 from crescando.errors import ClosedError, CrescandoError
 from crescando.protocol.requests import Isolation, ReadOutcome, WriteOutcome
@@ -93,7 +93,7 @@ class Load:
                 time.monotonic(),
             )
             try:
-                self._backend.submit(request, pending)
+                self._backend.submit_batch([request], [pending], may_defer=True)
             except ClosedError:
                 return
             asked.token = pending.number

@@ -43,9 +43,9 @@ def alike(rng: random.Random, n: int, isolation: Isolation = "sequential") -> Al
     return Alike(request.shape, parameters, ranges, isolation)
 
 
-def asked(rng: random.Random) -> list[Waiting | Asked]:
+def asked(rng: random.Random) -> list[Asked]:
     """Give single operations of all kinds, and operations of one shape, as they come."""
-    found: list[Waiting | Asked] = []
+    found: list[Asked] = []
     token = 0
     for _ in range(rng.randrange(1, 12)):
         n = rng.choice((2, 5, 60, 300, 700)) if rng.random() < 0.6 else 1
@@ -54,13 +54,13 @@ def asked(rng: random.Random) -> list[Waiting | Asked]:
             mixed = [rng.choice(kinds) for _ in range(n)]
             found.append(Asked(range(token, token + n), alike(rng, n) if rng.random() < 0.6 else mixed))
         else:
-            found.append((token, rng.choice((add(1, 1), read_all(), insert(3)))))
+            found.append(Asked.of_one(token, rng.choice((add(1, 1), read_all(), insert(3)))))
         token += n
     return found
 
 
-def singles(some: list[Waiting | Asked]) -> list[Waiting]:
-    return [one for each in some for one in (each.each() if isinstance(each, Asked) else [each])]
+def singles(some: list[Asked]) -> list[Waiting]:
+    return [one for each in some for one in each.each()]
 
 
 def test_each_is_the_request_that_it_stands_for() -> None:
@@ -119,7 +119,7 @@ def test_submissions_hold_what_single_requests_would(seed: int) -> None:
         mine, expected = expected[:n], expected[n:]
         assert list(packing.tokens) == [token for token, _ in mine]
         assert list(packing.requests) == [request for _, request in mine]
-        alone = Packing(deque(mine), n_max, 1 << 40)
+        alone = Packing(deque(Asked.of_one(*each) for each in mine), n_max, 1 << 40)
         sent, same = (told(each.submission(ME, 7, 0, Spread(seed))) for each in (packing, alone))
         assert sent == same
         run, other = packing.run(7), alone.run(7)
@@ -129,7 +129,7 @@ def test_submissions_hold_what_single_requests_would(seed: int) -> None:
 
 def test_what_is_alike_is_no_longer_than_a_submission_and_stays_together() -> None:
     some = alike(random.Random(3), 100)
-    waiting: deque[Waiting | Asked] = deque([(0, read_all()), Asked(range(1, 101), some)])
+    waiting: deque[Asked] = deque([Asked.of_one(0, read_all()), Asked(range(1, 101), some)])
 
     sizes = []
     while waiting:
@@ -156,13 +156,10 @@ def test_no_more_is_encoded_than_a_stretch_beyond_what_fits(monkeypatch: pytest.
     assert sum(encoded) <= len(packing) + TOGETHER
 
 
-def requests_of(*some: Waiting | Asked, direct: DirectReads | None = None) -> Requests:
+def requests_of(*some: Asked, direct: DirectReads | None = None) -> Requests:
     requests = Requests(direct)  # type: ignore[arg-type]
     for each in some:
-        if isinstance(each, Asked):
-            assert requests.take_together(each)
-        else:
-            requests.take([each])
+        (requests.append if each.requests[0].isolation == "sequential" else requests.append_direct)(each)
     return requests
 
 
@@ -197,7 +194,7 @@ def test_reads_behind_alike_writes_wait_for_the_last_of_them() -> None:
     write = add(1, 1)
     writes = Asked(range(3), Alike(write.shape, [write.parameters] * 3, [write.ranges] * 3, "sequential"))
     snapshot = msgspec.structs.replace(read_all(), isolation="snapshot")
-    requests = requests_of(writes, (3, snapshot), direct=Direct())  # type: ignore[arg-type]
+    requests = requests_of(writes, Asked.of_one(3, snapshot), direct=Direct())  # type: ignore[arg-type]
     assert seen[0].written is None
 
     requests.pack(10, 100, 1 << 20)
@@ -222,7 +219,7 @@ def test_reads_submitted_together_are_no_writes_to_wait_for(n_writes: int) -> No
 
     mixed = Asked(range(3, 7), [read_all()] * (4 - n_writes) + [add(1, 1)] * n_writes)
     snapshot = msgspec.structs.replace(read_all(), isolation="snapshot")
-    requests = requests_of(reads(range(3), "sequential"), mixed, (7, snapshot), direct=Direct())  # type: ignore[arg-type]
+    requests = requests_of(reads(range(3), "sequential"), mixed, Asked.of_one(7, snapshot), direct=Direct())  # type: ignore[arg-type]
 
     requests.pack(10, 100, 1 << 20)
 
@@ -231,19 +228,27 @@ def test_reads_submitted_together_are_no_writes_to_wait_for(n_writes: int) -> No
 
 
 @pytest.mark.parametrize(
-    "odd", [{"isolation": "snapshot"}, {"load": LoadEnd("publish", LoadId(ME, 1), 1, "job", 1)}]
+    ("route", "odd"),
+    [
+        ("snapshot", {"isolation": "snapshot"}),
+        ("load", {"load": LoadEnd("publish", LoadId(ME, 1), 1, "job", 1)}),
+    ],
 )
-def test_what_does_not_all_go_through_the_order_is_not_taken_together(odd: dict[str, object]) -> None:
-    other = msgspec.structs.replace(read_all(), **odd)
-    requests = requests_of()
+def test_a_batch_is_split_where_its_route_changes(route: str, odd: dict[str, object]) -> None:
+    read, other = read_all(), msgspec.structs.replace(read_all(), **odd)
 
-    assert not requests.take_together(Asked(range(3), [read_all(), other, read_all()]))
-    assert len(requests) == 0
+    parts = Asked(range(4), [read, other, other, read]).split_by_route()
+
+    assert [(name, part.each()) for name, part in parts] == [
+        ("sequential", [(0, read)]),
+        (route, [(1, other), (2, other)]),
+        ("sequential", [(3, read)]),
+    ]
 
 
 def test_a_client_submits_what_is_alike_and_tells_of_each() -> None:
     desk = Desk(connected=(S0,))
-    desk.core.request_together(reads(range(2, 5), "sequential"))
+    desk.core.request_batch(reads(range(2, 5), "sequential"))
     desk.core.request(5, msgspec.structs.replace(add(1, 1), ranges=(FULL_RING,)))
     desk.flush()
     assert desk.core.n_in_flight == 4
@@ -261,7 +266,7 @@ def test_a_client_submits_what_is_alike_and_tells_of_each() -> None:
 @pytest.mark.parametrize("isolation", ["snapshot", "basic"])
 def test_reads_around_the_order_are_looked_at_one_by_one(isolation: Isolation) -> None:
     desk = Desk(connected=(S0,))
-    desk.core.request_together(reads(range(2, 5), isolation))
+    desk.core.request_batch(reads(range(2, 5), isolation))
 
     assert desk.core.n_in_flight == 3
     assert not desk.core._requests
@@ -271,7 +276,7 @@ def test_reads_around_the_order_are_looked_at_one_by_one(isolation: Isolation) -
 def test_who_takes_nothing_more_refuses_what_is_alike_one_by_one() -> None:
     desk = Desk(connected=(S0,))
     desk.core._closed = "it is over"
-    desk.core.request_together(reads(range(2, 4), "sequential"))
+    desk.core.request_batch(reads(range(2, 4), "sequential"))
     desk.flush()
 
     assert [isinstance(desk.outcome(token), ClosedError) for token in (2, 3)] == [True, True]

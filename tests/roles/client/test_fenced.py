@@ -4,7 +4,7 @@ import pytest
 
 from crescando.consensus.base import Ballot
 from crescando.roles.client.fenced import FencedClient
-from crescando.roles.client.tracking.records import one_by_one
+from crescando.roles.client.tracking.records import Asked, one_by_one
 from crescando.routing.ecast.application import Application
 from crescando.routing.ecast.messages import Expelled, Route, Stable, Welcome
 from crescando.routing.rubberband import Rubberband
@@ -36,7 +36,7 @@ def core():
     core.on_connected(ROUTER, 0.0)
     assert receive(core, welcome(0)) == [1]
     core.confirm_join(-1)
-    core.request_all([(2, add(1, 1)), (3, add(1, 1))])
+    core.request_batch(Asked((2, 3), [add(1, 1)] * 2))
     core.configure(4, b"drop")
     core.request(5, read_all())
     core.flush(0.0)

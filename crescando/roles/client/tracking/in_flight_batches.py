@@ -12,7 +12,7 @@ from bisect import bisect_left, bisect_right
 from collections.abc import Container, Iterator, Sequence
 
 from crescando.engine.base import Partials, Rows
-from crescando.engine.write_results import Count, Report, Written
+from crescando.engine.write_results import Report, Written
 from crescando.process import earliest
 from crescando.protocol.requests import Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight import InFlight, coverage
@@ -29,14 +29,6 @@ _UNTOUCHED = (READ, WRITE, COUNTED)
 _CLOSED = bytes((CLOSED,))
 
 _EVERYWHERE = (FULL_RING,)
-
-
-def _reports(written: Written) -> list[Report]:
-    """Like `Written.reports`, without its fixed cost for one plain write to one arc."""
-    if len(written.affected) != 1 or written.remarks or written.step.item():
-        return list(written.reports())
-    count = Count(written.arcs[0], written.affected.item(), 0)
-    return [Report(written.number.item(), written.position.item(), (count,))]
 
 
 class Run:
@@ -344,7 +336,7 @@ class Runs:
         list of Report
             The results that must be handled one at a time.
         """
-        reports, arcs = _reports(written), written.arcs
+        reports, arcs = list(written.reports()), written.arcs
         others: list[Report] = []
         tokens: list[int] = []
         outcomes: list[WriteOutcome] = []

@@ -85,8 +85,8 @@ class Packing:
 
     Parameters
     ----------
-    waiting : deque of (int, Request), and of Asked
-        Taken from its front.
+    waiting : deque of Asked
+        Consumed from the front. Basic reads, which are retried one by one, come as (token, request) pairs.
     n_max : int
         Requests that are taken at most.
     bytes_max : int
@@ -101,7 +101,11 @@ class Packing:
     """
 
     def __init__(
-        self, waiting: deque[Waiting | Asked], n_max: int, bytes_max: int, encodings: Encodings | None = None
+        self,
+        waiting: deque[Asked] | deque[Waiting | Asked],
+        n_max: int,
+        bytes_max: int,
+        encodings: Encodings | None = None,
     ) -> None:
         self._encodings = {} if encodings is None else encodings
         self.tokens: list[int] = []

@@ -12,24 +12,29 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
-from typing import Any
+from itertools import groupby
+from typing import Any, Literal
 
 import msgspec
 
-from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
+from crescando.engine.statement.shape import Kind
+from crescando.protocol.requests import Alike, Isolation, ReadOutcome, Request, WriteOutcome
 
 
 class Completion(msgspec.Struct, frozen=True, gc=False):
-    """Something a user waits for has happened.
+    """The failure of a data operation, or the end of any other request.
+
+    Data operations that succeed are reported in batches, as `Stable` and `Executed`. Only `one_by_one` turns
+    those into completions, for the simulator.
 
     Attributes
     ----------
     token : int
-        What the user called it.
+        The caller's identifier for the request.
     is_stable : bool
-        True if this tells only that the operation is stable.
-    outcome : ReadOutcome, WriteOutcome, or what was answered
-        Of a data operation; of a question, the answer: a `ConfigState` from the router that leads.
+        Whether this only reports that the request is stable.
+    outcome : object
+        The reply, such as the leader's `ConfigState`.
     error : Exception or None
     """
 
@@ -83,11 +88,21 @@ class Behind:
 
 
 Waiting = tuple[int, Request]
-"""A request, and what the user calls it."""
+"""One operation of a batch: its token and its request."""
+
+Route = Isolation | Literal["load"]
+"""How a request reaches the storage processes: as its isolation level says, or as a step of a load."""
 
 
 class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
-    """Requests that were asked for together, and what the user calls each."""
+    """A non-empty batch of data operations. A single operation is a batch of one.
+
+    Attributes
+    ----------
+    tokens : sequence of int
+        The caller's identifier for each operation, under which its result is reported.
+    requests : sequence of Request
+    """
 
     tokens: Sequence[int]
     requests: Sequence[Request]
@@ -95,11 +110,32 @@ class Asked(msgspec.Struct, frozen=True, gc=False, eq=False):
     def __len__(self) -> int:
         return len(self.tokens)
 
+    @staticmethod
+    def of_one(token: int, request: Request) -> Asked:
+        """Return the batch that holds one operation."""
+        return Asked((token,), (request,))
+
     def each(self) -> list[Waiting]:
-        """Give them one by one."""
+        """Return the operations as (token, request) pairs."""
         return list(zip(self.tokens, self.requests, strict=True))
 
+    def n_reads(self) -> int:
+        """Return the number of reads."""
+        requests = self.requests
+        if type(requests) is Alike:
+            return len(requests) if requests.shape.kind is Kind.READ else 0
+        return [request.shape.kind for request in requests].count(Kind.READ)
 
-def n_requests(asked: Waiting | Asked) -> int:
-    """Give how many requests there are."""
-    return len(asked.tokens) if isinstance(asked, Asked) else 1
+    def split_by_route(self) -> list[tuple[Route, Asked]]:
+        """Split the batch, in order, wherever the route changes."""
+        requests = self.requests
+        if type(requests) is Alike:
+            return [(requests.isolation, self)]
+        routes: list[Route] = [request.isolation if request.load is None else "load" for request in requests]
+        if routes.count(routes[0]) == len(routes):
+            return [(routes[0], self)]
+        parts, stop = [], 0
+        for route, group in groupby(routes):
+            start, stop = stop, stop + len(list(group))
+            parts.append((route, Asked(self.tokens[start:stop], requests[start:stop])))
+        return parts

@@ -25,6 +25,7 @@ from crescando.protocol.requests import ReadOutcome, SchemaChanged, WriteOutcome
 from crescando.roles.client.reads.attempts import DEADLINE_S, TIMEOUT_S
 from crescando.roles.client.reads.config_cache import ASK_S
 from crescando.roles.client.reads.retry import AVOID_S, AVOIDED, FORGET_S, GOOD, SLOW, Standings
+from crescando.roles.client.tracking.records import Asked
 from crescando.roles.limits import ClientLimits
 from crescando.routing.base import ExpelledEvent
 from crescando.routing.batch import Message
@@ -542,7 +543,7 @@ def test_other_reads_and_writes_fail_at_once_beside_basic_ones() -> None:
     desk = Desk()
     desk.tell(ROUTER, Quorum(False))
 
-    desk.core.request_all([(100, BASIC), (101, add(1, 1)), (102, replace(BASIC, isolation="snapshot"))])
+    desk.core.request_batch(Asked(range(100, 103), [BASIC, add(1, 1), replace(BASIC, isolation="snapshot")]))
     output = desk.flush()
 
     assert asked(output)

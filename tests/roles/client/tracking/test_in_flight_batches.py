@@ -15,7 +15,7 @@ from crescando.engine.write_results import Written, join_written
 from crescando.protocol.requests import ReadOutcome, Request, WriteOutcome
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run, Runs
 from crescando.roles.client.tracking.payload import Packing, Spread
-from crescando.roles.client.tracking.records import Executed, Stable
+from crescando.roles.client.tracking.records import Asked, Executed, Stable
 from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange
 from tests.roles.client.test_core import ME, S0, Desk, keys_of, rows, written, wrote
@@ -28,7 +28,7 @@ ALONE = (KeyRange(0, 5), KeyRange(9, 9))
 def desk_with(*requests: Request, is_alone: bool) -> Desk:
     """Give a desk that was asked; `is_alone` has a record made of each operation."""
     desk = Desk(connected=(S0,))
-    desk.core.request_all([(2 + place, request) for place, request in enumerate(requests)])
+    desk.core.request_batch(Asked(range(2, 2 + len(requests)), requests))
     desk.flush()
     if is_alone:
         desk.core._operations.values()

@@ -16,9 +16,11 @@ from dataclasses import dataclass
 from functools import partial
 from typing import Any
 
+from crescando.backend.config import POLL_INTERVAL_S
+from crescando.backend.driver import Callback
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.futures.pending import Pending
 from crescando.client.futures.promise import fail
-from crescando.composition.backend import CATALOG_RETRY_S, LoopBackend
 from crescando.engine.statement.shape import Kind
 from crescando.errors import (
     ClosedError,
@@ -56,7 +58,7 @@ LOADS_MAX = 4096
 class _Control:
     """A request other than a data operation."""
 
-    start: Callable[[], None]
+    start: Callable[[], object]
     done: Future[Any]
 
 
@@ -114,17 +116,17 @@ class ReconnectingBackend(LoopBackend):
 
     # Holding and sending.
 
-    def _request(self, asked: Asked) -> None:
+    def _request(self, batch: Asked) -> None:
         # Basic reads need no leader.
         if not self._held and (
             self._is_connected
-            or (self._reaches_replicas and all(each.isolation == "basic" for each in asked.requests))
+            or (self._reaches_replicas and all(each.isolation == "basic" for each in batch.requests))
         ):
-            self._send(asked)
+            self._send(batch)
         else:
-            self._hold(asked)
+            self._hold(batch)
 
-    def _when_connected(self, start: Callable[[], None], done: Future[Any]) -> None:
+    def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
         (self._send if self._is_connected and not self._held else self._hold)(_Control(start, done))
 
     def _hold(self, work: _Work) -> None:
@@ -143,17 +145,17 @@ class ReconnectingBackend(LoopBackend):
             return
         requests = work.requests
         if self._is_successor and any(
-            map(self._fault, requests[:1] if isinstance(requests, Alike) else requests)
+            map(self._stale_error, requests[:1] if isinstance(requests, Alike) else requests)
         ):
             for token, request in work.each():
-                if fault := self._fault(request):
-                    self._reject(Asked((token,), (request,)), fault)
+                if error := self._stale_error(request):
+                    self._reject(Asked.of_one(token, request), error)
                 else:
                     self.core.request(token, request)
         else:
-            self.core.request_together(work)
+            self.core.request_batch(work)
 
-    def _fault(self, request: Request) -> Exception | None:
+    def _stale_error(self, request: Request) -> Exception | None:
         """Return why a request that may predate a restart must not be sent."""
         step, config = request.load, self._rejoined
         if step is not None and config is not None and self._loads.get(step.load):
@@ -186,7 +188,7 @@ class ReconnectingBackend(LoopBackend):
                 self._held.append((deadline_s, work))
                 continue
             for token, request in work.each():
-                one = Asked((token,), (request,))
+                one = Asked.of_one(token, request)
                 if token in tokens and request.shape.kind is Kind.READ:
                     self._reject(one, ReadCancelledError("the read was cancelled"))
                 else:
@@ -196,8 +198,8 @@ class ReconnectingBackend(LoopBackend):
             pump.need_turn()
         super()._cancel(tokens)
 
-    def _call_back(self, callback: Callable[[Completion], None]) -> int:
-        token = super()._call_back(callback)
+    def _register(self, callback: Callback) -> int:
+        token = super()._register(callback)
         if self._starting is not None:
             self._controls[token] = self._starting
         return token
@@ -253,7 +255,7 @@ class ReconnectingBackend(LoopBackend):
         deadline_s = self._held[0][0] if self._held else self._deadline_s()
         for token, request in reversed(core.take_unsent()):
             if request is not None:
-                self._held.appendleft((deadline_s, Asked((token,), (request,))))
+                self._held.appendleft((deadline_s, Asked.of_one(token, request)))
             elif token in self._controls:
                 del self._callbacks[token]
                 self._held.appendleft((deadline_s, self._controls.pop(token)))
@@ -296,10 +298,10 @@ class ReconnectingBackend(LoopBackend):
         self._after_turn(core)
         self._await_join(self.core)
 
-    def _await_join(self, core: FencedClient, pause_s: float = CATALOG_RETRY_S / 8) -> None:
+    def _await_join(self, core: FencedClient, pause_s: float = POLL_INTERVAL_S / 8) -> None:
         """Poll the configuration: the join is not acknowledged while any key range is unavailable."""
 
-        def answered(completion: Completion) -> None:
+        def on_reply(completion: Completion) -> None:
             state = completion.outcome
             config = None if state is None else decode_config(state.config)
             if config is None or not config.is_member(core.me):
@@ -314,11 +316,11 @@ class ReconnectingBackend(LoopBackend):
                     self._loads = {load: config.loads.find(load) is None for load in self._loads}
 
         if not core.is_over and self._pump.is_running:
-            self._join_token = self._call_back(answered)
+            self._join_token = self._register(on_reply)
             core.ask_config(self._join_token)
             self._pump.need_turn()
 
-    # The end.
+    # Closing.
 
     def _has_work(self) -> bool:
         return bool(self._operations or self._held) or len(self._callbacks) > (

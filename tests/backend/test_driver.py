@@ -7,8 +7,8 @@ from typing import Any
 
 import pytest
 
+from crescando.backend.driver import PendingOperations
 from crescando.client.futures.pending import Pending
-from crescando.composition.client_queue import Unsettled
 from crescando.errors import OperationError
 from crescando.protocol.requests import ReadInParts
 from crescando.roles.client.tracking.records import Executed
@@ -18,12 +18,12 @@ from tests.scale import scaled
 GONE = OperationError("nobody knows")
 
 
-def submitted(rng: random.Random) -> tuple[Unsettled, dict[int, Pending]]:
+def submitted(rng: random.Random) -> tuple[PendingOperations, dict[int, Pending]]:
     """Return operations that each have a waiter."""
     waiting = {token: Pending(number=token) for token in range(1, rng.randrange(40, 50))}
     for pending in waiting.values():
         pending.add_done_callback(lambda _: None)
-    return Unsettled(waiting), waiting
+    return PendingOperations(waiting), waiting
 
 
 @pytest.mark.parametrize("seed", range(scaled(20, 80)))
@@ -85,4 +85,4 @@ def test_the_first_that_has_no_outcome_is_waited_for() -> None:
     assert operations.oldest() is waiting[1]
     operations.settle(Executed(range(1, 12), [ReadInParts(Position(7))] * 11))
     assert operations.oldest() is waiting[12]
-    assert Unsettled().oldest() is None
+    assert PendingOperations().oldest() is None

@@ -4,14 +4,15 @@ from __future__ import annotations
 
 import threading
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
-from crescando.composition.client_queue import BURST, TURN_MAX_S, Submitted
+from crescando.backend.queue import BURST, DEFER_MAX_S, SubmissionQueue
 from crescando.errors import ClosedError
+from crescando.roles.client.tracking.records import Asked
 
 
 class Turns:
@@ -40,22 +41,31 @@ class Turns:
             self.due.popleft()()
 
 
+def batch(tokens: Sequence[int]) -> Asked:
+    """Return a batch without requests, which the queue never reads."""
+    return Asked(tokens, ())
+
+
 @pytest.fixture
-def desk() -> tuple[Turns, Submitted[int], list[list[int]]]:
+def desk() -> tuple[Turns, SubmissionQueue, list[list[int]]]:
     turns: Any = Turns()
     taken: list[list[int]] = []
-    return turns, Submitted(turns, lambda some: taken.append(list(some)), lambda _: 1, 3, 6), taken
+    return (
+        turns,
+        SubmissionQueue(turns, lambda some: taken.append([each.tokens[0] for each in some]), 3, 6),
+        taken,
+    )
 
 
-Desk = tuple[Turns, Submitted[int], list[list[int]]]
+Desk = tuple[Turns, SubmissionQueue, list[list[int]]]
 
 
 def submit(desk: Desk, *entries: int) -> None:
     turns, submitted, _ = desk
     with turns.lock:
-        are_first = [submitted.add(entry, None) for entry in entries]
+        are_first = [submitted.add(batch([entry]), None) for entry in entries]
     if any(are_first):
-        submitted.see_to_it(None)
+        submitted.schedule(None)
 
 
 def test_much_is_taken_in_stretches_and_others_come_between(desk: Desk) -> None:
@@ -81,7 +91,7 @@ def test_as_much_as_fits_is_taken_at_once(desk: Desk) -> None:
 def test_what_comes_behind_all_waits_for_what_was_submitted_before_and_for_no_more(desk: Desk) -> None:
     turns, submitted, taken = desk
     submit(desk, *range(8))
-    submitted.hand_over(lambda: taken.append([-1]))
+    submitted.call_after_queued(lambda: taken.append([-1]))
     at = 8
     while [-1] not in taken:
         submit(desk, *range(at, at + 6))
@@ -98,13 +108,13 @@ def test_what_comes_behind_all_waits_for_what_was_submitted_before_and_for_no_mo
 
 def test_what_cannot_be_taken_holds_up_nothing_else(desk: Desk) -> None:
     turns, submitted, taken = desk
-    take = submitted._take
+    take = submitted._consume
 
     def fail(_: object) -> None:
-        submitted._take = take
+        submitted._consume = take
         raise ValueError("no")
 
-    submitted._take = fail
+    submitted._consume = fail
     submit(desk, *range(5))
     with pytest.raises(ValueError, match="no"):
         turns.turn()
@@ -119,7 +129,7 @@ def test_nothing_is_left_when_stretches_and_calls_mix(desk: Desk) -> None:
     for start in range(0, 40, 4):
         submit(desk, *range(start, start + 4))
         if start % 3 == 0:
-            submitted.hand_over(lambda: None)
+            submitted.call_after_queued(lambda: None)
         if start % 8 == 0:
             turns.turn()
     while turns.due:
@@ -133,13 +143,13 @@ def test_nothing_is_left_when_stretches_and_calls_mix(desk: Desk) -> None:
 def test_an_entry_counts_as_what_it_stands_for() -> None:
     turns: Any = Turns()
     taken: list[list[range]] = []
-    submitted: Submitted[range] = Submitted(turns, lambda some: taken.append(list(some)), len, 10, 30)
+    submitted = SubmissionQueue(turns, lambda some: taken.append([each.tokens for each in some]), 10, 30)
     for entry in (range(4), range(9), range(1), range(10), range(2)):
-        submitted.add(entry, None)
-    submitted.see_to_it(None)
+        submitted.add(batch(entry), None)
+    submitted.schedule(None)
     submitted.make_room()  # Of 30 only 26 wait.
     told: list[int] = []
-    submitted.hand_over(lambda: told.append(sum(len(entry) for some in taken for entry in some)))
+    submitted.call_after_queued(lambda: told.append(sum(len(entry) for some in taken for entry in some)))
     while turns.due:
         turns.turn()
 
@@ -151,11 +161,11 @@ def test_an_entry_counts_as_what_it_stands_for() -> None:
 def test_a_burst_is_taken_as_one_batch(end: str) -> None:
     turns: Any = Turns()
     taken: list[int] = []
-    submitted: Submitted[int] = Submitted(turns, lambda some: taken.append(len(some)), lambda _: 1)
+    submitted = SubmissionQueue(turns, lambda some: taken.append(len(some)))
     for _ in range(2):
         n, began_s = 0, turns.now_s
         while not taken and n < BURST * (100 if end == "deadline" else 3):
-            if submitted.hold(n := n + 1):
+            if submitted.hold(batch([n := n + 1])):
                 submitted.linger()
             if n % BURST == 0:
                 turns.turn()
@@ -165,11 +175,11 @@ def test_a_burst_is_taken_as_one_batch(end: str) -> None:
         else:
             turns.turn()
         assert taken.pop() == n >= 3 * BURST
-        assert turns.now_s - began_s < 2 * TURN_MAX_S
+        assert turns.now_s - began_s < 2 * DEFER_MAX_S
         assert not turns.due
 
 
-def make_room_aside(submitted: Submitted[int]) -> threading.Thread:
+def make_room_aside(submitted: SubmissionQueue) -> threading.Thread:
     thread = threading.Thread(target=submitted.make_room, daemon=True)
     thread.start()
     thread.join(0.05)

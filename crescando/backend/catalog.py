@@ -1,0 +1,209 @@
+"""A session's cached catalog, and the DDL that changes it.
+
+A DDL request completes in two steps: its message becomes stable, and then the catalog is polled until it
+shows the change. The session's next statement therefore binds against the new schema.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any
+
+from crescando.backend.config import ConfigRequests, PollCheck
+from crescando.client.execution.dispatcher import Catalog
+from crescando.client.futures.promise import fail, resolve
+from crescando.errors import (
+    ClosedError,
+    NoQuorumError,
+    OperationError,
+    RefusedError,
+    UnknownColumnError,
+    UnknownTableError,
+)
+from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import Completion
+from crescando.routing.control import (
+    AddColumn,
+    ColumnMessage,
+    CreateTable,
+    DropColumn,
+    DropTable,
+    RenameColumn,
+)
+from crescando.routing.rubberband.messages import ConfigMessage
+from crescando.routing.store import StoreConfig
+from crescando.runtime.loop import LoopThread
+from crescando.schema import ColumnDef, TableSchema
+from crescando.transport.base import Transport
+
+
+class CatalogRequests(ConfigRequests):
+    """The backend's methods that read or change the catalog."""
+
+    def __init__(
+        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
+    ) -> None:
+        self.catalog_changes: set[Future[Any]] = set()
+        self._tables: Catalog = {}
+        super().__init__(core, loop, transport, ended)
+
+    def catalog(self) -> Catalog:
+        """Return the cached catalog."""
+        return self._tables
+
+    def refresh_catalog(self) -> Future[Catalog]:
+        """Fetch the leader's catalog and cache it."""
+        done: Future[Catalog] = Future()
+
+        def accept(catalog: Catalog, *, is_last: bool) -> bool:
+            resolve(done, catalog)
+            return True
+
+        self._schedule(partial(self._poll_catalog, done, accept), done)
+        return done
+
+    def create_table(self, schema: TableSchema) -> Future[TableSchema]:
+        """Create a table; the result is its schema with catalog ids."""
+        done: Future[TableSchema] = Future()
+
+        def is_created(catalog: Catalog, *, is_last: bool) -> bool:
+            if schema.name in catalog:
+                resolve(done, catalog[schema.name])
+            elif is_last:
+                fail(done, UnknownTableError(schema.name, tuple(catalog)))
+            return done.done()
+
+        self._change_catalog(CreateTable(schema), done, is_created)
+        return done
+
+    def drop_table(self, name: str) -> Future[None]:
+        """Drop a table."""
+        done: Future[None] = Future()
+
+        def is_dropped(catalog: Catalog, *, is_last: bool) -> bool:
+            # A table that is still there at the last attempt has been created again.
+            if name not in catalog or is_last:
+                resolve(done, None)
+            return done.done()
+
+        self._change_catalog(DropTable(name), done, is_dropped)
+        return done
+
+    def add_column(self, table: str, column: ColumnDef) -> Future[None]:
+        """Add a column."""
+        return self._alter(AddColumn(table, column))
+
+    def drop_column(self, table: str, column: str) -> Future[None]:
+        """Drop a column."""
+        return self._alter(DropColumn(table, column))
+
+    def rename_column(self, table: str, old: str, new: str) -> Future[None]:
+        """Rename a column."""
+        return self._alter(RenameColumn(table, old, new))
+
+    def _alter(self, message: ColumnMessage) -> Future[None]:
+        done: Future[None] = Future()
+        before = self._tables.get(message.table)
+
+        def is_altered(catalog: Catalog, *, is_last: bool) -> bool:
+            if catalog.get(message.table) is not before or is_last:
+                resolve(done, None)
+            return done.done()
+
+        def on_refused(error: RefusedError) -> None:
+            def explain(lookup: Future[Catalog]) -> None:
+                fail(done, error if lookup.exception() else _name_error(message, lookup.result()) or error)
+
+            try:
+                self.refresh_catalog().add_done_callback(explain)
+            except ClosedError:
+                fail(done, error)
+
+        self._change_catalog(message, done, is_altered, on_refused)
+        return done
+
+    def _change_catalog(
+        self,
+        message: ConfigMessage,
+        done: Future[Any],
+        check: PollCheck[Catalog],
+        on_refused: Callable[[RefusedError], None] | None = None,
+    ) -> None:
+        """Log a DDL message, and poll the catalog once it is stable; `check` resolves `done`."""
+
+        def on_decided(completion: Completion) -> None:
+            if on_refused is not None and isinstance(completion.error, RefusedError):
+                on_refused(completion.error)
+            elif completion.error is not None:
+                fail(done, completion.error)
+            else:
+                self._poll_catalog(_lookup_after_change(done), check)
+
+        self._schedule(partial(self._configure, message, on_decided), done)
+        self.catalog_changes.add(done)
+        done.add_done_callback(self.catalog_changes.discard)
+
+    def _poll_catalog(self, done: Future[Any], check: PollCheck[Catalog]) -> None:
+        def update_and_check(config: StoreConfig, *, is_last: bool) -> bool:
+            self._set_catalog(config)
+            return check(self._tables, is_last=is_last)
+
+        self._poll_config(done, update_and_check)
+
+    def _set_catalog(self, config: StoreConfig) -> None:
+        # An unchanged schema keeps its identity, by which plans are cached.
+        old = self._tables
+        self._tables = {new.name: old[new.name] if old.get(new.name) == new else new for new in config.tables}
+
+    def _is_current(self, schema: TableSchema | None) -> bool:
+        """Return whether a schema's ids still denote the same table, which may have been altered since."""
+        if schema is None or (cached := self._tables.get(schema.name)) is schema or cached == schema:
+            return True
+        return cached is not None and _is_later_version(schema, cached)
+
+    def _schedule_for_table(
+        self, schema: TableSchema | None, start: Callable[[], None], done: Future[Any]
+    ) -> None:
+        """Schedule a request that names a table by id; it fails if the table is replaced while it waits."""
+        error = RefusedError("the table was dropped or recreated; retry")
+        self._schedule(lambda: start() if self._is_current(schema) else fail(done, error), done)
+
+
+def _name_error(message: ColumnMessage, catalog: Catalog) -> Exception | None:
+    """Return the error for a change whose table or column does not exist."""
+    if message.table not in catalog:
+        return UnknownTableError(message.table, tuple(catalog))
+    names = catalog[message.table].column_names
+    if isinstance(message, AddColumn) or message.column in names:
+        return None
+    return UnknownColumnError(message.column, message.table, names)
+
+
+def _is_later_version(old: TableSchema, new: TableSchema) -> bool:
+    """Return whether `new` can be an altered `old`; a cluster that restarts empty reuses table ids."""
+
+    def layout(schema: TableSchema) -> object:
+        keys = [schema.column(name) for name in (schema.partition_key, *schema.primary_key) if name]
+        return schema.id, schema.partition, [key.id for key in keys]
+
+    types = {column.id: column.type for column in old.columns}
+    is_retyped = any(types.get(column.id, column.type) is not column.type for column in new.columns)
+    return old.version < new.version and layout(old) == layout(new) and not is_retyped
+
+
+def _lookup_after_change(done: Future[Any]) -> Future[Any]:
+    """Return a future for the catalog lookup after a stable change; its failure does not undo the change."""
+
+    def on_failed(lookup: Future[Any]) -> None:
+        cause = lookup.exception()
+        error = (
+            NoQuorumError(cause.reason) if isinstance(cause, NoQuorumError) else OperationError(str(cause))
+        )
+        error.applied = "yes"
+        fail(done, error)
+
+    lookup: Future[Any] = Future()
+    lookup.add_done_callback(on_failed)
+    return lookup

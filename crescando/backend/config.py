@@ -1,0 +1,107 @@
+"""Change the cluster's configuration through the log, and look it up at the leader.
+
+The configuration holds the catalog, the ring and the open loads. Pins and feed leases are configuration
+messages too, so that every storage process acts on them at the same log position.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any, Protocol, TypeVar
+
+from crescando.backend.driver import Callback, ClientDriver, resolving
+from crescando.client.futures.promise import fail, resolve, then
+from crescando.errors import ClosedError
+from crescando.protocol.pins import PinId
+from crescando.roles.client.tracking.records import Completion
+from crescando.routing.control import Follow, Pin, encode_message
+from crescando.routing.ecast.messages import ConfigState
+from crescando.routing.rubberband.messages import ConfigMessage
+from crescando.routing.store import StoreConfig, decode_config
+from crescando.types import ProcessId
+
+POLL_INTERVAL_S = 0.02
+"""Pause before another lookup of a configuration that does not show a change yet."""
+
+POLL_ATTEMPTS = 50
+"""One second's worth, which is longer than a new leader takes to learn its predecessor's decisions."""
+
+T = TypeVar("T", contravariant=True)
+
+
+class PollCheck(Protocol[T]):
+    """Inspects a polled configuration or catalog, and returns True to end the polling."""
+
+    def __call__(self, state: T, /, *, is_last: bool) -> bool: ...
+
+
+class ConfigRequests(ClientDriver):
+    """The backend's methods that send configuration messages or read the configuration."""
+
+    def order(self, message: ConfigMessage, numbered: Callable[[int], object] | None = None) -> Future[None]:
+        """Log a configuration message after the operations submitted so far; done when it is stable.
+
+        `numbered` receives the message's sequence number when it is sent, before it can complete.
+        """
+        done: Future[None] = Future()
+        self._schedule(partial(self._configure, message, resolving(done), numbered), done)
+        return done
+
+    def layout(self) -> Future[tuple[int, StoreConfig]]:
+        """Fetch the leader's log position and configuration."""
+        done: Future[tuple[int, StoreConfig]] = Future()
+        self._schedule(partial(self._fetch_config, done, lambda *state: resolve(done, state)), done)
+        return done
+
+    def holders(self) -> Future[tuple[ProcessId, ...]]:
+        """Fetch the list of storage processes."""
+        return then(self.layout(), lambda state: tuple(sorted(state[1].storages)))
+
+    def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
+        """Make the storage processes retain a table's changes for a feed."""
+        return self.order(Follow(table, lease, lease_s, keeps_all))
+
+    def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
+        """Pin a snapshot of tables; the message's sequence number identifies it."""
+        pins: list[PinId] = []
+        stable = self.order(Pin(tables, lease_s), lambda number: pins.append(PinId(self.core.me, number)))
+        return then(stable, lambda _: pins[-1])
+
+    # In the loop's thread.
+
+    def _configure(
+        self, message: ConfigMessage, callback: Callback, numbered: Callable[[int], object] | None = None
+    ) -> None:
+        number = self.core.configure(self._register(callback), encode_message(message))
+        if number is not None and numbered is not None:
+            numbered(number)
+        self._pump.need_turn()
+
+    def _fetch_config(self, done: Future[Any], on_config: Callable[[int, StoreConfig], None]) -> None:
+        """Pass the leader's log position and configuration to `on_config`, or fail `done`."""
+
+        def on_reply(reply: Completion) -> None:
+            if isinstance(reply.outcome, ConfigState):
+                on_config(reply.outcome.position, decode_config(reply.outcome.config))
+            else:
+                fail(done, reply.error or ClosedError("no response was received"))
+
+        self.core.ask_config(self._register(on_reply))
+        self._pump.need_turn()
+
+    def _poll_config(self, done: Future[Any], check: PollCheck[StoreConfig], attempt: int = 1) -> None:
+        """Fetch the configuration until `check` accepts it, because a new leader may lag behind.
+
+        If a change is still missing at the last attempt, a later change has undone it.
+        """
+
+        def on_config(_position: int, config: StoreConfig) -> None:
+            if not check(config, is_last=attempt >= POLL_ATTEMPTS):
+                agenda = self._loop.agenda
+                retry = partial(self._poll_config, done, check, attempt + 1)
+                agenda.call_at(agenda.now_s() + POLL_INTERVAL_S, retry)
+
+        if not done.done():
+            self._when_connected(partial(self._fetch_config, done, on_config), done)

@@ -1,0 +1,294 @@
+"""Run a client core on a store's event loop, on behalf of application threads.
+
+Invariants:
+
+- Application threads only register work, under the loop's lock, and add it to the `SubmissionQueue`. The core
+  is used in the loop's thread alone.
+- Work is registered under the same lock that closes the session, so `_fail_all` misses none.
+- Every `Pending` and future is resolved exactly once.
+"""
+
+from __future__ import annotations
+
+from asyncio import _get_running_loop
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+from itertools import repeat
+from typing import Any
+
+from crescando.backend.queue import SubmissionQueue
+from crescando.client.futures.pending import Pending
+from crescando.client.futures.promise import fail, resolve
+from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
+from crescando.engine.statement.shape import Kind
+from crescando.errors import ClosedError, DeadlineError, OperationError, PluginError
+from crescando.protocol.requests import Alike, Request
+from crescando.roles.client.core import Client
+from crescando.roles.client.tracking.records import Asked, Completion, Executed, Stable
+from crescando.runtime.loop import LoopThread
+from crescando.runtime.pump import Pump
+from crescando.transport.base import Transport
+
+Callback = Callable[[Completion], None]
+"""Receives the end of a control request, that is, any request other than a data operation."""
+
+
+class PendingOperations(dict[int, Pending]):
+    """The data operations that have no result yet, by token.
+
+    The loop's thread and a closing thread may compete for an operation; the one that pops it settles it.
+    """
+
+    def oldest(self) -> Pending | None:
+        """Return the operation that was submitted first."""
+        # One call that allocates nothing, so that no other thread changes the dict meanwhile.
+        return self.get(min(self, default=0))
+
+    def settle(self, executed: Executed) -> list[Pending]:
+        """Store outcomes, and return the operations that have waiters to notify."""
+        return Pending.keep_all(map(self.pop, executed.tokens, repeat(None)), executed.outcomes)
+
+    def settle_stable(self, tokens: Sequence[int]) -> None:
+        """Mark operations as stable."""
+        Pending.stabilise_all(map(self.get, tokens))
+
+    def fail(self, token: int, error: Exception) -> list[Pending]:
+        """Store an operation's error, and return the operation unless it was already settled."""
+        operation = self.pop(token, None)
+        if operation is None:
+            return []
+        operation.fail(error)
+        return [operation]
+
+    def fail_all(self, error: Exception) -> None:
+        """Fail every operation and notify its waiters."""
+        for token in list(self):
+            for pending in self.fail(token, error):
+                pending.tell()
+
+
+class ClientDriver:
+    """Submits a session's work to its client core, and delivers the results.
+
+    `Backend` specifies the public methods. `ended` is called once, when the session has been closed.
+    """
+
+    def __init__(
+        self, core: Client, loop: LoopThread, transport: Transport, ended: Callable[[], None]
+    ) -> None:
+        self.core = core
+        self.timeout_s = TIMEOUT_S_DEFAULT
+        self.read_refusal = ""
+        """Why the cluster cannot serve snapshot and basic reads; empty if it can."""
+        self.on_change: dict[int, Callable[[], None]] = {}
+        self._on_closed = ended
+        self._loop = loop
+        self._transport = transport
+        self._pump = self._pump_for(core)
+        self._queue = SubmissionQueue(loop, self._on_dequeued)
+        self._operations = PendingOperations()
+        self._callbacks: dict[int, Callback] = {}
+        """The control requests that the core has not completed, by token."""
+        self._futures: set[Future[Any]] = set()
+        """The unresolved futures of control requests."""
+        self._last_token = self._last_dequeued = 0
+        self._last_write = 0
+        """No dequeued operation with a higher token is a write."""
+        self._is_pipelining = False
+        self._closed = ""
+        """Why new work is refused; empty while the session is open."""
+        loop.call(self._pump.start)
+
+    @property
+    def is_over(self) -> bool:
+        """Whether the session has been closed, stopped or expelled."""
+        return bool(self._closed) or self.core.is_over
+
+    @property
+    def request_bytes_max(self) -> int:
+        """The size limit of one request."""
+        return self.core.limits.request_bytes
+
+    @property
+    def in_flight(self) -> int:
+        """The number of data operations that have no result."""
+        return len(self._operations)
+
+    # Data operations.
+
+    def submit_batch(
+        self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
+    ) -> None:
+        """Number operations and queue them for the loop's thread."""
+        if self.read_refusal and any(request.isolation != "sequential" for request in requests):
+            raise PluginError(self.read_refusal)
+        caller_loop = _get_running_loop() if may_defer else None
+        queue = self._queue
+        with self._loop.lock:
+            if self._closed:
+                raise ClosedError(self._closed)
+            operations = self._operations
+            # A thread that submits without waiting for its results is likely to submit more.
+            is_burst = may_defer and caller_loop is None and (self._is_pipelining or bool(operations))
+            first = self._last_token + 1
+            for pending in pendings:
+                pending.number = token = self._last_token = self._last_token + 1
+                operations[token] = pending
+            batch = Asked(range(first, self._last_token + 1), requests)
+            must_schedule = queue.hold(batch) if is_burst else queue.add(batch, caller_loop)
+        if must_schedule and is_burst:
+            queue.linger()
+        elif must_schedule:
+            queue.schedule(caller_loop)
+
+    def make_room(self) -> None:
+        """Block a thread that is far ahead of the loop."""
+        if _get_running_loop() is None:
+            self._queue.make_room()
+
+    def hurry(self, number: int = 0) -> None:
+        """Send the queued operations now, unless operation `number` has already left the queue."""
+        if not 0 < number <= self._last_dequeued or _get_running_loop() is not None:
+            self._queue.hurry()
+
+    def cancel(self, pendings: tuple[Pending, ...]) -> None:
+        """Cancel the reads among some operations."""
+        with suppress(ClosedError):
+            self._queue.call_after_queued(partial(self._cancel, [pending.number for pending in pendings]))
+
+    def _on_dequeued(self, batches: Sequence[Asked]) -> None:
+        self._is_pipelining = len(batches) > 1
+        for batch in _merge_singles(batches) if self._is_pipelining else batches:
+            self._last_dequeued = batch.tokens[-1]
+            if type(batch.requests) is not Alike or batch.requests.shape.kind is not Kind.READ:
+                self._last_write = self._last_dequeued
+            self._request(batch)
+        self._pump.need_turn()
+
+    def _request(self, batch: Asked) -> None:
+        self.core.request_batch(batch)
+
+    def _cancel(self, tokens: Sequence[int]) -> None:
+        self.core.cancel(tokens)
+        self._pump.need_turn()
+
+    # Control requests.
+
+    def call_later(self, seconds: float, callback: Callable[[], None]) -> None:
+        """Run a callback in the loop's thread after a delay; raise `ClosedError` if the store is closed."""
+        agenda = self._loop.agenda
+
+        def start_timer() -> None:
+            agenda.call_at(agenda.now_s() + seconds, callback)
+
+        self._loop.hand_over(start_timer)
+
+    def _schedule(self, start: Callable[[], object], done: Future[Any], *, needs_leader: bool = True) -> None:
+        """Call `start` in the loop's thread, after the operations submitted so far.
+
+        `done` is the request's future, which fails if the session ends first.
+        """
+        with self._loop.lock:
+            if self._closed:
+                raise ClosedError(self._closed)
+            self._futures.add(done)
+        done.add_done_callback(self._futures.discard)
+        self._queue.call_after_queued(partial(self._when_connected, start, done) if needs_leader else start)
+
+    def _when_connected(self, start: Callable[[], object], done: Future[Any]) -> None:
+        """Start a control request; `ReconnectingBackend` holds it until there is a leader."""
+        start()
+
+    def _register(self, callback: Callback) -> int:
+        """Return a new token for a control request, whose completion is passed to `callback`."""
+        with self._loop.lock:
+            token = self._last_token = self._last_token + 1
+        self._callbacks[token] = callback
+        return token
+
+    # Results, in the loop's thread.
+
+    def _pump_for(self, core: Client) -> Pump:
+        after_turn = partial(self._after_turn, core)
+        return Pump(core, self._transport, self._loop.agenda, after_turn=after_turn, stopped=self._on_stopped)
+
+    def _after_turn(self, core: Client) -> None:
+        """Deliver what the core has reported."""
+        settled: list[Pending] = []
+        for event in core.take_told():
+            if isinstance(event, Executed):
+                settled += self._operations.settle(event)
+            elif isinstance(event, Stable):
+                if min(event.tokens) <= self._last_write:  # Read handles do not report stability.
+                    self._operations.settle_stable(event.tokens)
+            else:
+                settled += self._complete(event)
+        # Waiters are notified last, so that a woken thread finds every result of this turn.
+        if settled:
+            Pending.tell_all(settled)
+        while core.changed:
+            if callback := self.on_change.get(core.changed.pop()):
+                callback()
+
+    def _complete(self, completion: Completion) -> list[Pending]:
+        """End a control request or a failed operation; return the operations to notify."""
+        if callback := self._callbacks.pop(completion.token, None):
+            callback(completion)
+        elif completion.error is not None:
+            return self._operations.fail(completion.token, completion.error)
+        return []
+
+    # Ending the session without draining it.
+
+    def abandon(self, reason: str) -> None:
+        """Stop the core at once, and fail all unfinished work."""
+        with self._loop.lock:
+            self._closed = self._closed or "the session is closed"
+        with suppress(ClosedError, DeadlineError):
+            self._loop.call(self._pump.stop)
+        self._fail_all(DeadlineError(reason))
+
+    def fail(self, error: Exception) -> None:
+        """End the session because the store has failed; called in the loop's thread."""
+        with self._loop.lock:
+            self._closed = f"the store has stopped: {error}"
+        self._pump.stop()
+        self._fail_all(error)
+
+    def _on_stopped(self, reason: str) -> None:
+        with self._loop.lock:
+            self._closed = f"the client process stopped: {reason}"
+        # Not a refusal: an operation that was sent may still enter the log.
+        self._fail_all(OperationError(f"{self._closed}; the operation may have taken effect"))
+
+    def _fail_all(self, error: Exception) -> None:
+        with self._loop.lock:
+            operations, futures = self._operations, list(self._futures)
+            self._operations = PendingOperations()
+        operations.fail_all(error)
+        for future in futures:
+            fail(future, error)
+
+
+def resolving(done: Future[Any]) -> Callback:
+    """Return the callback that passes a control request's reply or error to a future."""
+    return lambda reply: fail(done, reply.error) if reply.error else resolve(done, reply.outcome)
+
+
+def _merge_singles(batches: Sequence[Asked]) -> list[Asked]:
+    """Merge consecutive batches of one; the core's cost per batch would add 10% to a pipelined statement."""
+    merged: list[Asked] = []
+    tokens: list[int] = []
+    requests: list[Request] = []
+    for batch in batches:
+        if len(batch.tokens) > 1:
+            merged.append(batch)
+            tokens, requests = [], []
+            continue
+        if not tokens:
+            merged.append(Asked(tokens, requests))  # The lists grow in place.
+        tokens.append(batch.tokens[0])
+        requests.append(batch.requests[0])
+    return merged

@@ -1,0 +1,64 @@
+"""Begin, renew, close and abort atomic loads. Their chunks and commits are data operations instead."""
+
+from __future__ import annotations
+
+from concurrent.futures import Future
+from typing import cast
+
+from crescando.backend.catalog import CatalogRequests
+from crescando.client.futures.promise import fail, resolve
+from crescando.errors import LOAD_GONE, LoadGoneError
+from crescando.protocol.requests import LoadBegin
+from crescando.roles.client.tracking.records import Completion
+from crescando.routing.control import AbortLoad, BeginLoad, CloseLoad, RenewLoad
+from crescando.routing.store import StoreConfig
+from crescando.types import LoadId
+
+
+class LoadRequests(CatalogRequests):
+    """The backend's methods that control atomic loads."""
+
+    def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
+        """Begin a load; the result is its id, and whether its job has already committed the epoch."""
+        done: Future[tuple[LoadId, bool]] = Future()
+        loads: list[LoadId] = []  # One per attempt: a session that reconnects may send the message again.
+
+        def is_begun(config: StoreConfig, *, is_last: bool) -> bool:
+            load = loads[-1]
+            is_repeat = config.loads.is_repeat(begin.table, begin.job, begin.epoch)
+            if is_repeat or config.loads.find(load) is not None:
+                resolve(done, (load, is_repeat))
+            elif is_last:
+                fail(done, LoadGoneError(f"{LOAD_GONE}: {load}"))
+            return done.done()
+
+        def on_decided(completion: Completion) -> None:
+            if completion.error is not None:
+                fail(done, completion.error)
+            else:
+                self._poll_config(done, is_begun)
+
+        def start() -> None:
+            message = BeginLoad(*(getattr(begin, name) for name in begin.__struct_fields__))
+            self._configure(message, on_decided, lambda number: loads.append(LoadId(self.core.me, number)))
+
+        schema = next((each for each in self._tables.values() if each.id == begin.table), None)
+        self._schedule_for_table(schema, start, done)
+        return done
+
+    def renew_load(self, load: LoadId) -> Future[None]:
+        """Renew a load's lease."""
+        return self.order(RenewLoad(load))
+
+    def close_load(self, load: LoadId) -> Future[None]:
+        """End the staging of a load, in preparation for its commit."""
+        return self.order(CloseLoad(load))
+
+    def abort_load(self, load: LoadId) -> Future[None]:
+        """Abort a load."""
+        return self.order(AbortLoad(load))
+
+    def borders(self) -> tuple[int, ...]:
+        """Return where the ring's key ranges begin, according to the cached configuration, if any."""
+        config = self.core.layout.config
+        return () if config is None else cast("StoreConfig", config).borders()

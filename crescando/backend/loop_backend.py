@@ -1,0 +1,53 @@
+"""The complete `Backend` of one session, and its orderly shutdown."""
+
+from __future__ import annotations
+
+import threading
+import time
+from concurrent.futures import Future
+from contextlib import suppress
+from functools import partial
+
+from crescando.backend.loads import LoadRequests
+from crescando.backend.out_of_band import OutOfBandRequests
+from crescando.client.futures.promise import resolve
+from crescando.errors import ClosedError
+from crescando.routing.control import Leave
+
+
+class LoopBackend(LoadRequests, OutOfBandRequests):
+    """One client process on a store's event loop. The base classes provide one kind of request each."""
+
+    def close(self, timeout_s: float) -> None:
+        """Refuse new work, wait for the rest, and leave the cluster. Work that is still unfinished fails."""
+        with self._loop.lock:
+            if self._closed:
+                return
+            self._closed = "the session is closed"
+        self.hurry()
+        deadline_s = time.monotonic() + timeout_s
+        while self._has_work() and time.monotonic() < deadline_s:
+            self._wait_for_work(deadline_s)
+        has_left: Future[None] = Future()
+        # If this fails, the supervisors notice that the client is gone.
+        with suppress(TimeoutError, ClosedError):
+            self._queue.call_after_queued(partial(self._leave, has_left))
+            has_left.result(max(0.05, min(1.0, deadline_s - time.monotonic())))
+        self.abandon("the session was closed before the operation completed")
+        self._on_closed()
+
+    def _leave(self, has_left: Future[None]) -> None:
+        self._configure(Leave(self.core.me), lambda _: resolve(has_left, None))
+
+    def _has_work(self) -> bool:
+        return bool(self._operations or self._callbacks)
+
+    def _wait_for_work(self, deadline_s: float) -> None:
+        """Wait for the oldest operation, or briefly if only control requests remain."""
+        oldest = self._operations.oldest()
+        if oldest is None:
+            time.sleep(0.002)
+            return
+        is_done = threading.Event()
+        oldest.add_done_callback(lambda _: is_done.set())
+        is_done.wait(max(0.0, deadline_s - time.monotonic()))

@@ -1,0 +1,77 @@
+"""Requests that go directly to a storage process or supervisor, bypassing the log."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from concurrent.futures import Future
+from functools import partial
+from typing import Any
+
+from crescando.backend.catalog import CatalogRequests
+from crescando.backend.driver import Callback, resolving
+from crescando.client.futures.promise import resolve, then
+from crescando.engine.statement.shape import encode_parameters
+from crescando.errors import UnknownTableError
+from crescando.protocol.messages import AskPinned, Explain, ReadReplica
+from crescando.protocol.pins import PinAnswer, PinQuestion
+from crescando.protocol.requests import Explanation, ReadOutcome, Request
+from crescando.roles.client.tracking.records import Completion
+from crescando.types import KeyRange, ProcessId
+
+
+class OutOfBandRequests(CatalogRequests):
+    """The backend's methods that address individual processes."""
+
+    def ask(self, process: ProcessId, make_message: Callable[[int], Any]) -> Future[Any]:
+        """Send ``make_message(request_number)`` to a process; the result is its reply."""
+        done: Future[Any] = Future()
+        start = partial(self._send_to, process, make_message, resolving(done))
+        self._schedule(start, done, needs_leader=False)
+        return done
+
+    def ask_pinned(self, process: ProcessId, question: PinQuestion) -> Future[PinAnswer]:
+        """Send a storage process a request about a pinned snapshot."""
+        return then(self.ask(process, lambda number: AskPinned(number, question)), lambda reply: reply.answer)
+
+    def read_replica(self, process: ProcessId, key_range: KeyRange, table: str) -> Future[ReadOutcome]:
+        """Read one replica's rows of a key range, with all columns."""
+        schema = self._tables.get(table)
+        if schema is None:
+            raise UnknownTableError(table, tuple(self._tables))
+        columns = tuple(column.id for column in schema.columns)
+        done: Future[ReadOutcome] = Future()
+
+        def start() -> None:
+            self._send_to(
+                process, lambda number: ReadReplica(number, schema.id, key_range, columns), resolving(done)
+            )
+
+        self._schedule_for_table(schema, start, done)
+        return done
+
+    def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
+        """Collect the plans of all reachable storage processes, omitting those that fail to reply."""
+        done: Future[tuple[Explanation, ...]] = Future()
+        replies: list[object] = []
+        shape, parameters = request.shape.encode(), encode_parameters(request.shape, request.parameters)
+
+        def start() -> None:
+            processes = tuple(self.core.reachable)
+
+            def on_reply(reply: Completion) -> None:
+                replies.append(reply.outcome)
+                if len(replies) == len(processes):
+                    plans = [each for each in replies if isinstance(each, Explanation)]
+                    resolve(done, tuple(sorted(plans, key=lambda plan: plan.process)))
+
+            for process in processes:
+                self._send_to(process, partial(Explain, shape=shape, parameters=parameters), on_reply)
+            if not processes:
+                resolve(done, ())
+
+        self._schedule_for_table(request.schema, start, done)
+        return done
+
+    def _send_to(self, process: ProcessId, make_message: Callable[[int], Any], callback: Callback) -> None:
+        self.core.ask(self._register(callback), process, make_message)
+        self._pump.need_turn()
