@@ -1,10 +1,13 @@
-"""Where the texts of a pool begin and end in its heap.
+"""Kernels that read and write the offsets of strings in a heap.
 
-Rules of the file: texts lie end to end in the order of their codes. *Offsets* are numbers, text c being
-``heap[offsets[c]:offsets[c + 1]]``; or bytes, in groups of `GROUP_BYTES` for 16 texts each, if
-no text is longer than `LENGTH_MAX`: where the first one begins, in four bytes, and how long
-each one is, so that a border takes 1.25 bytes. Whoever reads does not ask which of both they
-are. The end of the last text is always known, as where the next one would begin.
+Strings are stored back to back in code order. The dtype of `offsets` selects one of two layouts, and every
+function here accepts both:
+
+- Plain (uint32 or int64): string c is ``heap[offsets[c]:offsets[c + 1]]``.
+- Grouped (uint8), if no string exceeds `LENGTH_MAX` bytes: each group of 16 strings has a four-byte start
+  offset (the *anchor*) and 16 one-byte lengths, which is 1.25 bytes per string.
+
+Both layouts also record the end of the last string, as the start of the next unused code.
 """
 
 from __future__ import annotations
@@ -27,18 +30,7 @@ _PLACES = np.arange(GROUP)
 
 @kernel
 def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
-    """Give where some texts begin, and how long they are.
-
-    Parameters
-    ----------
-    offsets : ndarray of uint32, int64 or uint8
-    codes : ndarray of int64, shape (n,)
-
-    Returns
-    -------
-    starts, lengths : ndarray of int64, shape (n,)
-        Of the code behind the last text the length is anything.
-    """
+    """Return the start and the length of each code's string. The next unused code has an arbitrary length."""
     if offsets.dtype != np.uint8:
         starts = offsets[codes].astype(np.int64)
         return starts, offsets[codes + 1].astype(np.int64) - starts
@@ -50,14 +42,14 @@ def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
 
 
 def end_of(offsets: NDArray[Any], n_texts: int) -> int:
-    """Give where the last of so many texts ends."""
+    """Return the heap offset at which the first `n_strings` strings end."""
     if offsets.dtype != np.uint8:
         return int(offsets[n_texts])
     return int(slices_of(offsets, np.array([n_texts]))[0][0])
 
 
 def note_texts(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> None:
-    """Write the borders of texts from a code on, the first of which begins somewhere."""
+    """Record the offsets of new strings, whose codes start at `first` and whose bytes start at `begin`."""
     stop = first + len(lengths)
     ends = begin + np.cumsum(lengths)
     if offsets.dtype != np.uint8:
@@ -71,22 +63,12 @@ def note_texts(offsets: NDArray[Any], first: int, begin: int, lengths: I64) -> N
 
 
 def group_bytes(n_texts: int) -> int:
-    """Give how many bytes offsets in groups take."""
+    """Return the size in bytes of the grouped layout."""
     return GROUP_BYTES * (n_texts // GROUP + 1)
 
 
 @kernel
 def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
-    """Add what texts take, in bytes.
-
-    Parameters
-    ----------
-    weight : ndarray of int64, shape (n,)
-        Changed in place.
-    offsets : ndarray
-        Of a pool; see `borders`.
-    codes : ndarray of int32, shape (n,)
-        Texts; below 0 for none.
-    """
+    """Add the byte length of each code's string to `sizes`, in place. Negative codes add nothing."""
     _, lengths = slices_of(offsets, np.maximum(codes, 0).astype(np.int64))
     weight += np.where(codes >= 0, lengths, 0)

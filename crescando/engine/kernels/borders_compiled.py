@@ -1,7 +1,6 @@
-"""Borders of texts for compiled kernels: what `crescando.engine.kernels.borders` says.
+"""The numba versions of `crescando.engine.kernels.string_offsets`, and accessors for other kernels.
 
-Rules of the file: as in `crescando.engine.kernels.unaligned`. Which form offsets have is known
-when a kernel is compiled, so that asking for it costs nothing.
+The offset layout is known at compile time, so the tests of ``offsets.itemsize`` cost nothing.
 """
 
 from __future__ import annotations
@@ -32,11 +31,11 @@ def _group(code: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def begin_of(offsets: Any, code: Any) -> Any:
-    """Give where a text begins."""
+    """Return the heap offset at which a string starts."""
     if offsets.itemsize > 1:
         return np.int64(offsets[code])
     at, place = _group(code), np.int64(code) & 15
-    # The lengths of those before, in two words of which the bytes are added up.
+    # Sum the lengths of the group's earlier strings, which are the bytes of two words.
     first, second = load_word(offsets, at + 4), load_word(offsets, at + 12)
     if place < 8:
         first &= (_ONE << (np.uint64(place) * _EIGHT)) - _ONE
@@ -49,7 +48,7 @@ def begin_of(offsets: Any, code: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def length_of(offsets: Any, code: Any) -> Any:
-    """Give how long a text is."""
+    """Return a string's length in bytes."""
     if offsets.itemsize > 1:
         return np.int64(offsets[code + 1]) - np.int64(offsets[code])
     return np.int64(offsets[_group(code) + 4 + (np.int64(code) & 15)])
@@ -57,7 +56,7 @@ def length_of(offsets: Any, code: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def note_text(offsets: Any, code: Any, end: Any, length: Any) -> Any:
-    """Write where a text ends, which is so long."""
+    """Record the offset of a new string, given its end and its length."""
     if offsets.itemsize > 1:
         offsets[code + 1] = end
         return
@@ -70,7 +69,7 @@ def note_text(offsets: Any, code: Any, end: Any, length: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def prefetch_border(offsets: Any, code: Any) -> Any:
-    """Begin to load what says where a text lies."""
+    """Prefetch the offset entry of a string."""
     if offsets.itemsize > 1:
         prefetch(offsets, code)
     else:
@@ -78,13 +77,13 @@ def prefetch_border(offsets: Any, code: Any) -> Any:
 
 
 def _slices_signature(offsets: Any) -> Any:
-    result: Any = types.UniTuple  # numba has no types for it.
+    result: Any = types.UniTuple  # numba has no type stubs.
     return result(types.int64[::1], 2)(readable(offsets), readable(types.int64))
 
 
 @compiled(*map(_slices_signature, OFFSET_TYPES))
 def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
-    """Give where some texts lie; see `borders.slices_of`."""
+    """Locate strings in the heap; see `string_offsets.slices_of`."""
     starts, lengths = np.empty(codes.size, np.int64), np.empty(codes.size, np.int64)
     for i in range(codes.size):
         starts[i] = begin_of(offsets, codes[i])
@@ -94,7 +93,7 @@ def slices_of(offsets: NDArray[Any], codes: I64) -> tuple[I64, I64]:
 
 @compiled(*[f"void(int64[::1], {offset}[::1], int32[::1])" for offset in ("uint32", "int64", "uint8")])
 def add_lengths(weight: I64, offsets: NDArray[Any], codes: I32) -> None:
-    """Add what texts take; see `borders.add_lengths`."""
+    """Add string lengths to `sizes`; see `string_offsets.add_lengths`."""
     for i in range(codes.size):
         code = np.int64(codes[i])
         if code >= 0:

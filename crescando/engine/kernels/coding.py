@@ -1,8 +1,7 @@
-"""Columns of codes on their way in: what is checked of them, and which texts they use.
+"""Kernels that validate and dictionary-encode incoming string columns.
 
-Rules of the file: as in `crescando.engine.kernels.texts`. A mask of no rows says that
-no row is NULL; codes of rows that are NULL may be anything. Each function goes over
-what it is given once, since a load is many columns of a few thousand rows.
+Each compiled kernel makes about one pass, because a bulk load brings many columns of a few thousand rows.
+An empty `valid` mask (`NO_MASK`) means that no row is NULL. The codes of NULL rows are arbitrary.
 """
 
 from __future__ import annotations
@@ -18,18 +17,12 @@ from crescando.engine.kernels.texts import fingerprint_slices, first_alike
 NO_MASK: Mask = np.zeros(0, np.bool_)
 
 UNFIT, PLAIN_ASCII, OTHER = -1, 0, 1
-"""What `examine_list` says of a list: its offsets do not fit it; all bytes are ASCII; some are not."""
+"""The results of `check_strings`."""
 
 
 @kernel
 def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
-    """Say whether the offsets of texts ascend from 0 to the end of their heap, and whether all are ASCII.
-
-    Parameters
-    ----------
-    heap : ndarray of uint8
-    offsets : ndarray of uint32 or int64, shape (at least 1,)
-    """
+    """Check that plain offsets ascend from 0 to the end of the heap, and report whether all bytes are ASCII."""
     if int(offsets[0]) != 0 or int(offsets[-1]) != len(heap) or not bool((offsets[1:] >= offsets[:-1]).all()):
         return UNFIT
     return OTHER if len(heap) and int(heap.max()) >= 0x80 else PLAIN_ASCII
@@ -37,20 +30,9 @@ def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
 
 @kernel
 def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64]:
-    """Number the distinct texts of a list in the order in which they come.
+    """Number the distinct strings in order of first occurrence, given plain offsets.
 
-    Parameters
-    ----------
-    heap : ndarray of uint8
-    offsets : ndarray of uint32 or int64, shape (n + 1,)
-    valid : ndarray of bool, shape (n,) or (0,)
-
-    Returns
-    -------
-    numbers : ndarray of int32, shape (n,)
-        0 where not valid.
-    firsts : ndarray of int64
-        Where each text comes first.
+    Return each row's number (0 for NULL) and the first row of each distinct string.
     """
     rows = valid.nonzero()[0] if len(valid) else np.arange(len(offsets) - 1)
     starts = offsets[rows].astype(np.int64)
@@ -64,21 +46,16 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
 
 @kernel
 def are_within(codes: I32, valid: Mask, n_texts: int) -> bool:
-    """Say whether all codes are of one of `n_texts` texts."""
+    """Return whether the codes of all non-NULL rows are in ``range(n_strings)``."""
     some = codes[valid] if len(valid) else codes
     return len(some) == 0 or (int(some.min()) >= 0 and int(some.max()) < n_texts)
 
 
 @kernel
 def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
-    """Give the texts that are used, ascending, and whether each row has one of its own, in their order.
+    """Return the distinct codes in ascending order, and whether `codes` is exactly ``range(n_strings)``.
 
-    Parameters
-    ----------
-    codes : ndarray of int32, shape (n,)
-        Below `n_texts`, where valid.
-    valid : ndarray of bool, shape (n,) or (0,)
-    n_texts : int
+    The codes of non-NULL rows must be below `n_strings`.
     """
     if len(valid) == 0 and len(codes) == n_texts and bool((codes == np.arange(n_texts)).all()):
         return np.arange(n_texts), True
@@ -89,7 +66,7 @@ def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
 
 @kernel
 def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
-    """Give ``known[codes]``, and 0 where not valid."""
+    """Return ``mapping[codes]``, with 0 for NULL rows."""
     if len(valid) == 0:
         return known.take(codes)
     spread = np.zeros(len(codes), np.int32)

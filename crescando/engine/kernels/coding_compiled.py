@@ -1,7 +1,4 @@
-"""Columns of codes on their way in, compiled by numba: twins of `crescando.engine.kernels.coding`.
-
-Rules of the file: as in `crescando.engine.kernels.texts_compiled`.
-"""
+"""The numba versions of `crescando.engine.kernels.string_codes`."""
 
 from __future__ import annotations
 
@@ -16,7 +13,7 @@ from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import load_bytes, load_word
 
 _NUMBERED_BITS = 8
-"""There is room for two to the power of so many distinct texts before there is made more."""
+"""The base-2 logarithm of the initial capacity for distinct strings."""
 
 _GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
 _WORD_BYTES = np.int64(8)
@@ -30,7 +27,7 @@ _CODES, _MASK = readable(types.int32), readable(types.boolean)
 
 @compiled(*(types.int64(readable(types.uint8), readable(offsets)) for offsets in (types.uint32, types.int64)))
 def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
-    """Examine a list of texts; see `coding.examine_list`."""
+    """Validate offsets and detect non-ASCII bytes; see `string_codes.check_strings`."""
     n = offsets.size - 1
     if np.int64(offsets[0]) != 0 or np.int64(offsets[n]) != heap.size:
         return -1
@@ -50,19 +47,19 @@ def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
 
 @njit(cache=True, nogil=True)
 def _hash_long(heap: Any, start: Any, length: Any) -> Any:
-    """Hash a text of more than a word, apart from the loop over short ones (measured)."""
+    """Hash a string of more than eight bytes. Kept out of the loop over short strings, which measured faster."""
     state, at, last = _NOTHING, start, start + length - 8
     while at < last:
         state = (state ^ load_word(heap, at)) * _MIX
         state ^= state >> np.uint64(32)
         at += 8
-    # The last word may overlap the one before.
+    # The last word may overlap the previous one.
     return (state ^ load_word(heap, last)) * _MIX
 
 
 @njit(cache=True, nogil=True)
 def _same_long(heap: Any, one: Any, other: Any, length: Any) -> Any:
-    """Say whether two texts of more than a word are equal."""
+    """Return whether two strings of the same length, more than eight bytes, are equal."""
     last = length - 8
     for done in range(0, last, 8):
         if load_word(heap, one + done) != load_word(heap, other + done):
@@ -89,9 +86,9 @@ def _number_some(
     table: Any,
     shift: Any,
 ) -> Any:
-    """Number texts from a row on, as long as there is room; gives the row, and how many texts there are.
+    """Number the strings from `row` on until `firsts` is full; return the next row and the distinct count.
 
-    `table` has ``1 << (64 - shift)`` slots for numbers plus one, and is half full at most.
+    `table` has ``1 << (64 - shift)`` slots, each holding a number plus one, and is at most half full.
     """
     last = np.uint64(table.size - 1)
     for at in range(row, numbers.size):
@@ -100,7 +97,7 @@ def _number_some(
             continue
         start = np.int64(offsets[at])
         length = np.int64(offsets[at + 1]) - start
-        # What tells a text from others of its length: itself, or a hash of a long one.
+        # A short string is its own key; a long one is hashed.
         key = _NOTHING
         if length:
             key = load_bytes(heap, start, min(length, _WORD_BYTES))
@@ -130,13 +127,13 @@ def _number_some(
 
 
 def _number_signature(offsets: Any) -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int32[::1], types.int64[::1]))(readable(types.uint8), readable(offsets), _MASK)
 
 
 @compiled(_number_signature(types.uint32), _number_signature(types.int64))
 def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64]:
-    """Number the distinct texts of a list; see `coding.number_texts`."""
+    """Number the distinct strings; see `string_codes.factorize_strings`."""
     numbers = np.empty(offsets.size - 1, np.int32)
     bits, row, count = _NUMBERED_BITS, np.int64(0), np.int64(0)
     firsts = np.empty(1 << bits, np.int64)
@@ -161,7 +158,7 @@ def number_texts(heap: U8, offsets: NDArray[Any], valid: Mask) -> tuple[I32, I64
 
 @compiled(types.boolean(_CODES, _MASK, types.int64))
 def are_within(codes: I32, valid: Mask, n_texts: int) -> bool:
-    """Say whether all codes are of one of so many texts; see `coding.are_within`."""
+    """Check the range of codes; see `string_codes.codes_in_range`."""
     outside = False
     if valid.size == 0:
         for row in range(codes.size):
@@ -173,13 +170,13 @@ def are_within(codes: I32, valid: Mask, n_texts: int) -> bool:
 
 
 def _used_signature() -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int64[::1], types.boolean))(_CODES, _MASK, types.int64)
 
 
 @compiled(_used_signature())
 def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
-    """Give the texts that are used; see `coding.used_texts`."""
+    """List the distinct codes; see `string_codes.used_codes`."""
     if valid.size == 0 and codes.size == n_texts:
         in_order = True
         for row in range(codes.size):
@@ -208,7 +205,7 @@ def used_texts(codes: I32, valid: Mask, n_texts: int) -> tuple[I64, bool]:
 
 @compiled(types.int32[::1](_CODES, _CODES, _MASK))
 def spread_codes(known: I32, codes: I32, valid: Mask) -> I32:
-    """Look codes up; see `coding.spread_codes`."""
+    """Translate codes; see `string_codes.remap_codes`."""
     spread = np.empty(codes.size, np.int32)
     if valid.size == 0:
         for row in range(codes.size):

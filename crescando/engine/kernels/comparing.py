@@ -201,7 +201,7 @@ def _between(column: Encoded, loaded: NDArray[Any], low: int, high: int) -> Mask
 
 
 def _loaded(column: Encoded, numbers: NDArray[Any]) -> NDArray[Any]:
-    """Return some numbers of a column as plain integers or, for floats, as keys."""
+    """Convert stored numbers of a column to plain integers or, for floats, to keys."""
     scale = column[2]
     if numbers.ndim == 2:
         wide = np.empty(len(numbers), np.int32)

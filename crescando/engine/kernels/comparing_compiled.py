@@ -91,9 +91,9 @@ def _float_key(context: Any, number: Any) -> Any:
 
 
 def _tester(width: int, form: str = "integers") -> Any:
-    """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, giving one bit each.
+    """Return an intrinsic that tests ``0 <= number - low <= span`` for 64 numbers, with one result bit each.
 
-    For the form "floats" it tests their keys, and for "bits" it tests ``number & low != span``.
+    In mode "floats" it tests their keys, and in mode "bits" it tests ``number & low != span``.
     """
     item = ir.IntType(32 if width == 3 else 8 * width)
     n = 512 // item.width
@@ -111,7 +111,7 @@ def _tester(width: int, form: str = "integers") -> Any:
             for lane in range(0, 64, n):
                 at = builder.add(arguments[0], _WORD(lane * width))
                 if width == 3:
-                    # A whole register is loaded, for the last numbers together with the bytes before them.
+                    # Load a whole register. The last load starts early, so that it stays in bounds.
                     back = n if lane + n == 64 else 0
                     packed = _load(builder, builder.sub(at, _WORD(back)), ir.VectorType(ir.IntType(8), 64))
                     lanes = [back + 3 * i + j for i in range(n) for j in (0, 0, 1, 2)]
@@ -229,7 +229,7 @@ def _lowest(word: Any) -> Any:
 def _narrow(
     test: Any, width: int, address: int, last: int, low: int, span: int, words: Any, left: Any
 ) -> Any:
-    """Clear the bits of the rows that fail a comparison; `left` and the result flag the nonzero words.
+    """Clear the bits of the rows that fail a comparison; `live` and the result flag the nonzero words.
 
     No store address depends on a comparison, because later loads may have to wait for it.
     """
@@ -251,7 +251,7 @@ def _narrow(
 
 @njit("uint64(int64, int64, int64, boolean, int64, uint64)", **_OPTIONS)
 def _narrow_nulls(valid: int, first: int, last: int, keeps_nulls: bool, words: int, left: Any) -> Any:
-    """Keep the rows of a chunk that are NULL, or the others; `words` is an address. See `_narrow`."""
+    """Keep the NULL rows of a chunk, or the others; `words` is an address. See `_filter`."""
     kept, flip = np.uint64(0), _ALL if keeps_nulls else np.uint64(0)
     while left:
         j = _lowest(left)

@@ -1,8 +1,8 @@
-"""Codes that count up from row to row: which rows take the next one, in words of 64 bits.
+"""Kernels for sequential codes, which store a column of ascending dictionary codes in one bit per row.
 
-Rules of the file: as in `crescando.engine.kernels.probing`. Row r's bit is bit ``r % 64`` of word
-``r // 64``, and its code is the word's base and how many bits up to its own are set. Codes for
-which that does not hold are *odd* and stand in lists beside, ascending by row.
+Row r owns bit ``r % 64`` of ``words[r // 64]``, which is set if its code exceeds all earlier ones. The row
+decodes to ``bases[r // 64]`` plus the number of set bits in that word up to and including its own. Rows with
+any other code are *exceptions*, which `engine.columns.sequential_codes` keeps in lists sorted by row.
 """
 
 from __future__ import annotations
@@ -17,26 +17,13 @@ _FULL = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
 @kernel
 def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: I32) -> tuple[int, I64]:
-    """Write bits and bases of rows that come behind others.
+    """Append `codes` to `words` and `bases`, starting at row `first`.
 
-    Parameters
-    ----------
-    codes : ndarray of int32, shape (n,)
-        Anything where not valid: those rows will have any code that is not above the highest one.
-    valid : ndarray of bool, shape (n,) or (0,)
-        None of them says that all are.
-    first : int
-        The first one's row.
-    last : int
-        The highest code of the rows before, or 0.
-    words, bases
-        Of all rows; written from the first row on.
-
-    Returns
-    -------
-    last : int
-    odd : ndarray of int64
-        The rows, ascending, that will not have their code.
+    `last` is the highest code of the earlier rows, or 0. An empty `valid` means that no row is NULL; NULL
+    rows
+    decode to an arbitrary code no greater than the highest. Return the new highest code, and the exception
+    rows
+    in ascending order.
     """
     n = len(codes)
     before = first % _LANES
@@ -65,7 +52,7 @@ def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: 
 
 @kernel
 def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
-    """Write the codes of consecutive rows, odd ones left out of account."""
+    """Decode consecutive rows from `first` on, ignoring exceptions."""
     word, stop = first // _LANES, -(-(first + len(into)) // _LANES)
     bits = np.unpackbits(words[word:stop].view(np.uint8), bitorder="little").reshape(-1, _LANES)
     codes = np.cumsum(bits, axis=1, dtype=np.int32) + bases[word:stop, None]
@@ -75,7 +62,7 @@ def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
 
 @kernel
 def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I64) -> I32:
-    """Give the codes of some rows."""
+    """Return the codes of the given rows, with exceptions applied."""
     at = rows >> 6
     upto = words[at] & (_FULL >> (63 - (rows & 63)).astype(np.uint64))
     codes: I32 = bases[at] + np.bitwise_count(upto).astype(np.int32)
@@ -87,22 +74,10 @@ def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I6
 
 @kernel
 def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tuple[I64, I64]:
-    """Find the rows ``start:stop`` that have some codes, odd ones left out of account.
+    """Find the rows in ``start:stop`` that decode to one of `keys`, ignoring exceptions.
 
-    Codes never fall from row to row, so that those of one code are a run.
-
-    Parameters
-    ----------
-    words, bases
-    start, stop : int
-        Rows in use.
-    keys : ndarray of int64, shape (n,)
-        Ascending, none twice.
-
-    Returns
-    -------
-    rows, places : ndarray of int64
-        Rows, ascending, and the index of the code that each one has.
+    `keys` must be sorted and distinct. Decoded codes never decrease, so the rows of one key are consecutive.
+    Return the rows in ascending order, and the index in `keys` of each row's code.
     """
     codes = np.empty(stop - start, np.int32)
     spread_counted(words, bases, start, codes)

@@ -1,7 +1,4 @@
-"""Codes that count up, compiled by numba: twins of `crescando.engine.kernels.counting`.
-
-Rules of the file: as in `crescando.engine.kernels.texts_compiled`.
-"""
+"""The numba versions of `crescando.engine.kernels.sequential_codes`."""
 
 from __future__ import annotations
 
@@ -18,7 +15,7 @@ _BYTE = np.uint64(0xFF)
 _FULL = np.uint64(0xFFFF_FFFF_FFFF_FFFF)
 
 _COUNTED = np.cumsum(np.arange(256)[:, None] >> np.arange(8) & 1, axis=1).astype(np.int32).reshape(-1)
-"""Of each byte how many bits up to each one are set, one byte behind the other."""
+"""Entry ``8 * byte + i`` is the number of set bits among bits 0 to i of that byte."""
 
 _CODES, _MASK = readable(types.int32), readable(types.boolean)
 _WORDS, _BASES, _ROWS = types.uint64[::1], types.int32[::1], readable(types.int64)
@@ -26,7 +23,6 @@ _WORDS, _BASES, _ROWS = types.uint64[::1], types.int32[::1], readable(types.int6
 
 @njit(cache=True, nogil=True, inline="always")
 def _count(word: Any) -> Any:
-    """Give how many bits of a word are set."""
     word -= (word >> _ONE) & np.uint64(0x5555_5555_5555_5555)
     word = (word & np.uint64(0x3333_3333_3333_3333)) + (
         (word >> np.uint64(2)) & np.uint64(0x3333_3333_3333_3333)
@@ -36,13 +32,13 @@ def _count(word: Any) -> Any:
 
 
 def _count_up_signature() -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int64, types.int64[::1]))(_CODES, _MASK, types.int64, types.int64, _WORDS, _BASES)
 
 
 @compiled(_count_up_signature())
 def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: I32) -> tuple[int, I64]:
-    """Write bits and bases; see `counting.count_up`."""
+    """Append codes; see `sequential_codes.encode_sequential`."""
     odd = np.empty(codes.size, np.int64)
     n_odd = np.int64(0)
     highest: Any = np.int64(last)
@@ -80,7 +76,7 @@ def count_up(codes: I32, valid: Mask, first: int, last: int, words: U64, bases: 
 
 @compiled(types.void(_WORDS, _BASES, types.int64, _BASES))
 def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
-    """Write the codes of consecutive rows; see `counting.spread_counted`."""
+    """Decode consecutive rows; see `sequential_codes.decode_sequential`."""
     start: Any = np.int64(0)
     while start < into.size:
         place = (first + start) >> 6
@@ -89,7 +85,7 @@ def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
         code = bases[place] + np.int32(_count(words[place] & ((_ONE << at) - _ONE)))
         rest = words[place] >> at
         while stop - start >= 8:
-            # Unsigned, lest it be looked whether they count from the end.
+            # Unsigned indices avoid numba's check for negative ones.
             byte, to = (rest & _BYTE) << _THREE, np.uint64(start)
             for i in range(8):
                 into[to + np.uint64(i)] = code + _COUNTED[byte + np.uint64(i)]
@@ -105,7 +101,7 @@ def spread_counted(words: U64, bases: I32, first: int, into: I32) -> None:
 
 @compiled(types.int32[::1](_WORDS, _BASES, _CODES, _CODES, _ROWS))
 def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I64) -> I32:
-    """Give the codes of some rows; see `counting.take_counted`."""
+    """Decode the given rows; see `sequential_codes.take_sequential`."""
     codes = np.empty(rows.size, np.int32)
     for i in range(rows.size):
         row = rows[i]
@@ -134,7 +130,7 @@ def take_counted(words: U64, bases: I32, odd_rows: I32, odd_codes: I32, rows: I6
 
 @njit(cache=True, nogil=True, inline="always")
 def _place_of(word: Any, count: Any) -> Any:
-    """Give the place of a word's bit number `count`, counted from 1."""
+    """Return the position of a word's `count`-th set bit, counting from 1."""
     for _ in range(count - 1):
         word &= word - _ONE
     return _count((word & (~word + _ONE)) - _ONE)
@@ -142,7 +138,7 @@ def _place_of(word: Any, count: Any) -> Any:
 
 @compiled(types.int64(_WORDS, _BASES, types.int64, types.int64, types.int64))
 def _first_from(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
-    """Give the first row of the words ``low:high`` whose code is not below another one; or behind them."""
+    """Return the first row in words ``low:high`` whose code is at least `code`, or the row after them."""
     first, end = low, high
     while first < end:
         middle = (first + end) >> 1
@@ -150,7 +146,7 @@ def _first_from(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
             first = middle + 1
         else:
             end = middle
-    # Of the words before, whose bases are below, the last one alone may count up to it.
+    # Of the words whose base is below the code, only the last can reach it.
     if first > low:
         wanted = code - np.int64(bases[first - 1])
         if _count(words[first - 1]) >= wanted:
@@ -159,13 +155,13 @@ def _first_from(words: U64, bases: I32, low: int, high: int, code: int) -> Any:
 
 
 def _find_signature() -> Any:
-    result: Any = types.UniTuple  # numba has no types for it.
+    result: Any = types.UniTuple  # numba has no type stubs.
     return result(types.int64[::1], 2)(_WORDS, _BASES, types.int64, types.int64, _ROWS)
 
 
 @compiled(_find_signature())
 def find_counted(words: U64, bases: I32, start: int, stop: int, keys: I64) -> tuple[I64, I64]:
-    """Find the rows that have some codes; see `counting.find_counted`."""
+    """Find the rows that have the given codes; see `sequential_codes.find_sequential`."""
     low, high = start >> 6, (stop + 63) >> 6
     firsts, ends = np.empty(keys.size, np.int64), np.empty(keys.size, np.int64)
     n = np.int64(0)

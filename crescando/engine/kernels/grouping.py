@@ -12,18 +12,11 @@ from crescando.engine.kernels.base import I32, I64, kernel
 
 @kernel
 def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Sort numbers from 0 to before `n_groups`, keeping the order of equals.
+    """Stably sort group numbers below `n_groups`, omitting negative ones.
 
-    Negative numbers are left out.
-
-    Returns
-    -------
-    order : ndarray of int64
-        Indices of the numbers, ascending by number.
-    offsets : ndarray of int64, shape (n_groups + 1,)
-        Where each number's run begins and ends.
+    Return ``(order, offsets)``: the rows of group g are ``order[offsets[g]:offsets[g + 1]]``.
     """
-    # Sixteen-bit numbers sort by radix, in linear time.
+    # NumPy sorts 16-bit integers by radix, in linear time.
     order = np.argsort(groups.astype(np.int16) if n_groups < 1 << 15 else groups, kind="stable")
     order = order[int(np.count_nonzero(groups < 0)) :]
     offsets = np.zeros(n_groups + 1, np.int64)
@@ -33,14 +26,9 @@ def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 @kernel
 def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Give where each number comes when they are sorted as by `group_order`.
+    """Return each row's rank in the order of `group_order`, and the same offsets.
 
-    Returns
-    -------
-    places : ndarray of int64, shape (n,)
-        Behind all others for negative numbers.
-    offsets : ndarray of int64, shape (n_groups + 1,)
-        Where each number's run begins and ends.
+    All rows with a negative group get the rank after the last.
     """
     order, offsets = group_order(groups, n_groups)
     places = np.full(len(groups), len(order), np.int64)
@@ -50,37 +38,20 @@ def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 @kernel
 def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
-    """Copy some values to some places.
+    """Copy rows of `data` to `positions` of an integer array that is at least as wide.
 
-    Parameters
-    ----------
-    into : ndarray
-        Integers at least as wide as those of `data`; changed in place.
-    places : ndarray of int64, shape (n,)
-        If one comes twice, the last value stays.
-    data : ndarray
-    rows : ndarray of int64, shape (n,)
+    If a position repeats, the last value wins.
     """
     into[places] = data[rows]
 
 
 @kernel
 def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
-    """Number distinct codes in the order in which they first come.
+    """Number the distinct codes, all in ``range(n_codes)``, in order of first occurrence.
 
-    Parameters
-    ----------
-    codes : ndarray of int32, shape (n,)
-        From 0 to before `n_codes`.
-    n_codes : int
-
-    Returns
-    -------
-    used : ndarray of int32
-        The code of each number.
-    numbers : ndarray of int32, shape (n,)
+    Return the code of each number, and the number of each row.
     """
-    # What is never written is never read: of many codes few pages are touched.
+    # Only written entries are read, so a large uninitialised array touches few pages.
     first = np.empty(n_codes, np.int32)
     every = np.arange(len(codes), dtype=np.int32)
     first[codes[::-1]] = every[::-1]

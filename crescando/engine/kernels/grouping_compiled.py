@@ -16,7 +16,7 @@ _PAIR = "UniTuple(int64[::1], 2)"
 
 @compiled(f"{_PAIR}(int64[::1], int64)")
 def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Sort small numbers by counting; see `grouping.group_order`."""
+    """Counting sort; see `grouping.group_order`."""
     offsets = np.zeros(n_groups + 1, np.int64)
     for i in range(groups.size):
         if groups[i] >= 0:
@@ -35,7 +35,7 @@ def group_order(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 @compiled(f"{_PAIR}(int64[::1], int64)")
 def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
-    """Give where small numbers come when they are sorted; see `grouping.group_places`."""
+    """Rank rows by group; see `grouping.group_ranks`."""
     offsets = np.zeros(n_groups + 1, np.int64)
     for i in range(groups.size):
         if groups[i] >= 0:
@@ -52,7 +52,7 @@ def group_places(groups: I64, n_groups: int) -> tuple[I64, I64]:
 
 
 _WIDER = (("uint8", "int32"), ("int16", "int32"))
-"""Codes are kept narrow and given wide."""
+"""Codes are stored narrow and returned as int32."""
 
 
 @compiled(
@@ -62,14 +62,14 @@ _WIDER = (("uint8", "int32"), ("int16", "int32"))
     ]
 )
 def scatter(into: NDArray[Any], places: I64, data: NDArray[Any], rows: I64) -> None:
-    """Copy some values to some places; see `grouping.scatter`."""
+    """Copy rows to positions; see `grouping.scatter`."""
     for i in range(places.size):
         into[places[i]] = data[rows[i]]
 
 
 @compiled("UniTuple(int32[::1], 2)(int32[::1], int64)")
 def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
-    """Number distinct codes; see `grouping.number_codes`."""
+    """Number the distinct codes; see `grouping.factorize_codes`."""
     width = np.int64(4)
     while (np.int64(1) << width) < 2 * codes.size:
         width += 1
@@ -88,7 +88,7 @@ def number_codes(codes: I32, n_codes: int) -> tuple[I32, I32]:
                 count += 1
             numbers[i] = number
     else:
-        # Of many codes few are used: a hash table is smaller than a list of all.
+        # Few of the possible codes occur, so a hash table is smaller than a direct table.
         known = np.full(size, -1, np.int32)
         right = np.uint64(64 - width)
         for i in range(codes.size):

@@ -1,11 +1,10 @@
-"""Tests of sixteen keys at once against a bitmap, for compiled kernels.
+"""SIMD intrinsics with which compiled kernels test sixteen keys at once.
 
-Rules of the file: a test looks at ``keys[at : at + LANES]``, all of which must
-exist, and gives a word in which bit i tells of key ``at + i``. It is written in
-LLVM's vectors, which become the processor's own where it has any (a gather of
-sixteen words is the bulk of it) and plain instructions elsewhere; the result is
-the same. Bitmaps hold their bits in words of 64, of which the halves are read, as those of
-wide keys are: the lower one comes first wherever numba compiles for.
+Each ``test_*`` intrinsic reads ``keys[at : at + LANES]``, which must be in bounds, and returns a word whose
+bit i is the result for key ``at + i``. LLVM lowers the vectors to SIMD instructions where the processor has
+them (a gather of sixteen words dominates the cost), and otherwise to equivalent scalar code.
+
+64-bit keys and bitmap words are read as two 32-bit halves, which assumes a little-endian machine.
 """
 
 from __future__ import annotations
@@ -26,7 +25,7 @@ _BITS, _WORDS, _WIDES = (ir.VectorType(kind, LANES) for kind in (_BIT, _WORD, _W
 
 
 class _Lanes:
-    """The code of one test, as it is written."""
+    """Emits the LLVM IR of one test. Methods refer to the intrinsic's arguments by index."""
 
     def __init__(self, target: Any, builder: Any, signature: Any, arguments: Any) -> None:
         self.target = target
@@ -46,21 +45,21 @@ class _Lanes:
         return builder.load(builder.bitcast(at, kind.as_pointer()), align=width // 8)
 
     def every(self, argument: int) -> Any:
-        """Give an argument, a 64-bit integer, in every lane."""
+        """Broadcast a 64-bit integer argument to all lanes."""
         return _spread(self.builder, _WIDES, self._arguments[argument])
 
     def widened(self, kind: Any) -> Any:
-        """Give the keys as wider integers of the same value."""
+        """Return the keys extended to a wider vector type."""
         if self.keys.type == kind:
             return self.keys
         signed = self._signature.args[0].dtype.signed
         return (self.builder.sext if signed else self.builder.zext)(self.keys, kind)
 
     def halves(self) -> tuple[Any, Any]:
-        """Give the lower and the upper half of every key, as one of 64 bits."""
+        """Return the low and high 32 bits of each key, as if it were extended to 64 bits."""
         builder = self.builder
         if self.keys.type == _WIDES:
-            # One shuffle each; narrowing sixteen wide numbers takes several instructions.
+            # One shuffle each; truncating sixteen 64-bit integers would take several instructions.
             halves = builder.bitcast(self.keys, ir.VectorType(_WORD, 2 * LANES))
             lower, upper = (
                 builder.shuffle_vector(halves, halves, ir.Constant(_WORDS, list(range(start, 2 * LANES, 2))))
@@ -71,17 +70,17 @@ class _Lanes:
         return lower, builder.ashr(lower, _same(_WORDS, 31))
 
     def equals(self, argument: int) -> Any:
-        """Give as a vector of bits which keys equal an argument of their type."""
+        """Return a mask of the keys that equal an argument of the same type."""
         return self.builder.icmp_unsigned(
             "==", self.keys, _spread(self.builder, self.keys.type, self._arguments[argument])
         )
 
     def word(self, hits: Any) -> Any:
-        """Give a vector of bits as a word."""
+        """Convert a mask to a 64-bit word."""
         return self.builder.zext(self.builder.bitcast(hits, ir.IntType(LANES)), _WIDE)
 
     def tested(self, argument: int, places: Any, wanted: Any) -> Any:
-        """Give as a word which lanes are wanted and have their bit in a bitmap set."""
+        """Test one bit per enabled lane in a bitmap argument, and return the results as a word."""
         builder = self.builder
         words = builder.lshr(places, _same(_WORDS, 5))
         at = builder.gep(self._data(argument), [words], source_etype=_WORD)
@@ -94,7 +93,7 @@ class _Lanes:
 
 
 def _hashed(context: Any, keys: Any, at: Any, shift: Any, bits: Any) -> Any:
-    """Test the bits that the keys' hashes choose."""
+    """Test the bit that each key's hash selects; the hash is that of `probing.hash_keys`."""
 
     def generate(lanes: _Lanes) -> Any:
         builder = lanes.builder
@@ -108,7 +107,7 @@ def _hashed(context: Any, keys: Any, at: Any, shift: Any, bits: Any) -> Any:
 
 
 def _direct(context: Any, keys: Any, at: Any, base: Any, span: Any, bits: Any) -> Any:
-    """Test the bits ``key - base`` of the keys for which that lies within `span`."""
+    """Test bit ``key - base`` for the keys where that offset is in ``range(span)``."""
 
     def generate(lanes: _Lanes) -> Any:
         builder = lanes.builder
@@ -120,7 +119,7 @@ def _direct(context: Any, keys: Any, at: Any, base: Any, span: Any, bits: Any) -
 
 
 def _bucketed(context: Any, keys: Any, at: Any, base: Any, shift: Any, last: Any, bits: Any) -> Any:
-    """Test the bits ``(key - base) >> shift``, at most `last`, of the keys that are not below `base`."""
+    """Test bit ``min((key - base) >> shift, last)`` for the keys that are at least `base`."""
 
     def generate(lanes: _Lanes) -> Any:
         builder, wide = lanes.builder, lanes.widened(_WIDES)
@@ -134,7 +133,7 @@ def _bucketed(context: Any, keys: Any, at: Any, base: Any, shift: Any, last: Any
 
 
 def _few(context: Any, keys: Any, at: Any, first: Any, second: Any, third: Any, fourth: Any) -> Any:
-    """Test whether the keys are one of four."""
+    """Test whether each key equals one of four constants."""
 
     def generate(lanes: _Lanes) -> Any:
         builder = lanes.builder
@@ -145,7 +144,7 @@ def _few(context: Any, keys: Any, at: Any, first: Any, second: Any, third: Any, 
 
 
 def _between(context: Any, keys: Any, at: Any, low: Any, span: Any) -> Any:
-    """Test whether the keys are at least `low`, and no further above it than `span`."""
+    """Test ``low <= key <= low + span``."""
 
     def generate(lanes: _Lanes) -> Any:
         builder = lanes.builder
@@ -163,9 +162,9 @@ def _generator(generate: Callable[[_Lanes], Any]) -> Callable[[Any, Any, Any, An
 
 
 def _put_aside(context: Any, word: Any, first: Any, into: Any, count: Any) -> Any:
-    """Write ``first + i`` for each bit i of a word behind the first `count` numbers of an array.
+    """Append ``first + i`` to ``into[:count]`` for each set bit i of `word`, and return the new count.
 
-    Gives how many numbers it has then. There is room for `LANES` more, whatever is overwritten.
+    Always writes `LANES` entries, so `into` needs that much spare capacity.
     """
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -179,7 +178,7 @@ def _put_aside(context: Any, word: Any, first: Any, into: Any, count: Any) -> An
         chosen = builder.call(compress, [numbers, builder.bitcast(bits, _BITS), _same(_WORDS, 0)])
         data = target.make_array(signature.args[2])(target, builder, arguments[2]).data
         at = builder.bitcast(builder.gep(data, [arguments[3]]), _WORDS.as_pointer())
-        # No branch: whether a key is wanted cannot be foretold.
+        # Store unconditionally, because a branch on the matches would be unpredictable.
         builder.store(chosen, at, align=4)
         return builder.add(arguments[3], builder.zext(builder.ctpop(bits), _WIDE))
 
@@ -187,7 +186,7 @@ def _put_aside(context: Any, word: Any, first: Any, into: Any, count: Any) -> An
 
 
 def _count_bits(context: Any, word: Any) -> Any:
-    """Give how many bits of a word are set."""
+    """Return the number of set bits in a word."""
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         return builder.ctpop(arguments[0])
@@ -196,13 +195,13 @@ def _count_bits(context: Any, word: Any) -> Any:
 
 
 def _function(builder: Any, kind: Any, name: str) -> Any:
-    """Give one of LLVM's own functions."""
+    """Return an LLVM intrinsic function, declaring it on first use."""
     known = builder.module.globals.get(name)
     return ir.Function(builder.module, kind, name) if known is None else known
 
 
 def _spread(builder: Any, kind: Any, value: Any) -> Any:
-    """Give a value in every lane."""
+    """Broadcast a value to all lanes."""
     first = builder.insert_element(ir.Constant(kind, ir.Undefined), value, _WORD(0))
     return builder.shuffle_vector(first, first, ir.Constant(_WORDS, [0] * LANES))
 

@@ -1,4 +1,6 @@
-"""Kernels that pack integers into fewer bytes and unpack them."""
+"""Kernels for frame-of-reference encoding, which stores a value as the narrow number ``(value - base) /
+scale``.
+"""
 
 from __future__ import annotations
 
@@ -12,23 +14,17 @@ from crescando.engine.kernels.base import I64, Mask, kernel
 
 @kernel
 def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> None:
-    """Give numbers divided by another one, each rounded once."""
+    """Write ``numbers / divisor`` as floats, with a single rounding."""
     np.copyto(into, numbers)
     into /= divisor
 
 
 @kernel
 def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any]) -> bool:
-    """Write the numbers ``(value - base) / scale`` as narrower ones; gives whether all are whole and fit.
+    """Encode int32 or int64 values into an int8, int16 or int32 array.
 
-    Parameters
-    ----------
-    values : ndarray of int32 or int64, shape (n,)
-    valid : ndarray of bool, shape (n,) or (0,)
-        Others may be anything and become 0; none of them says that all are valid.
-    base, scale : int
-    into : ndarray of int8, int16 or int32, shape (n,)
-        Holds anything if some do not fit.
+    Return whether every number is integral and fits; if not, `into` is left with arbitrary contents.
+    NULL rows become 0. An empty `valid` means that no row is NULL.
     """
     numbers, fits = _scaled(values, valid, base, scale, 8 * into.itemsize)
     np.copyto(into, numbers, casting="unsafe")
@@ -37,27 +33,21 @@ def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray
 
 @kernel
 def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[np.uint8]) -> bool:
-    """Do as `pack` does, for numbers of one to six bytes each.
-
-    Parameters
-    ----------
-    into : ndarray of uint8, shape (n, width)
-        The lower bytes of each, the lowest first.
-    """
+    """Like `pack`, for little-endian numbers of one to six bytes; `into` has the shape (n, width)."""
     numbers, fits = _scaled(values, valid, base, scale, 8 * into.shape[1])
     into[:] = numbers.astype("<i8").view(np.uint8).reshape(-1, 8)[:, : into.shape[1]]
     return fits
 
 
 def _scaled(values: NDArray[Any], valid: Mask, base: int, scale: int, n_bits: int) -> tuple[I64, bool]:
-    """Give numbers, and whether all are whole and have no more bits."""
+    """Return the encoded numbers, and whether all are exact and fit in `n_bits` signed bits."""
     wide = values.astype(np.int64)
     if len(valid):
         wide = np.where(valid, wide, np.int64(base))
     numbers = whole = wide - np.int64(base)
     if scale != 1:
-        # The nearest number is the only one that can be right, and whether it is right is looked at. One
-        # of six bytes is far below 2**52, so that what the quotient is rounded by is far below a half.
+        # Round the float quotient and verify it below. Numbers have at most 48 bits, far below 2**52, so the
+        # rounding error is far below one half.
         numbers = np.rint(whole / scale).astype(np.int64)
     right = 64 - n_bits
     return numbers, bool(
@@ -67,7 +57,7 @@ def _scaled(values: NDArray[Any], valid: Mask, base: int, scale: int, n_bits: in
 
 @kernel
 def widen_bytes(numbers: NDArray[np.uint8], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Do as `widen` does for numbers of some bytes each; shape (n, width)."""
+    """Like `widen`, for numbers written by `pack_bytes`."""
     n_rows, width = numbers.shape
     words = np.zeros((n_rows, 8), np.uint8)
     words[:, 8 - width :] = numbers
@@ -77,28 +67,20 @@ def widen_bytes(numbers: NDArray[np.uint8], base: int, scale: int, into: NDArray
 
 @kernel
 def take_bytes(numbers: NDArray[np.uint8], rows: I64, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Do as `widen_bytes` does for some rows."""
+    """Like `widen_bytes`, for the given rows."""
     widen_bytes(numbers[rows], base, scale, into)
 
 
 @kernel
 def take_bits(packed: NDArray[np.uint8], rows: I64) -> Mask:
-    """Give some of the bits that lie in bytes, the first one lowest."""
+    """Return the given bits of a bitmap, in which each byte starts with its least significant bit."""
     bits: Mask = (packed[rows >> 3] >> (rows & 7).astype(np.uint8) & np.uint8(1)).view(np.bool_)
     return bits
 
 
 @kernel
 def widen(numbers: NDArray[Any], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers as the values they stand for, ``base + scale * number``.
-
-    Parameters
-    ----------
-    numbers : ndarray of a signed integer type, shape (n,)
-    base, scale : int
-    into : ndarray of a wider one, shape (n,)
-        Written; sums wrap round as its numbers do.
-    """
+    """Decode signed numbers to ``base + scale * number`` in a wider array. Overflow wraps around."""
     np.copyto(into, numbers)
     if scale != 1:
         into *= into.dtype.type(scale)

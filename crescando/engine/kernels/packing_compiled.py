@@ -14,14 +14,14 @@ from crescando.engine.kernels.jit import compiled, readable
 from crescando.engine.kernels.unaligned import copy_word, load_bytes, load_word
 
 _CHUNK = 4096
-"""Numbers that are written before it is looked whether all of them fit."""
+"""Numbers packed between checks for overflow, so that a failing attempt stops early."""
 
 _WIDE = ("int32", "int64")
 
 
 @compiled("boolean[::1](uint8[::1], int64[::1])")
 def take_bits(packed: U8, rows: I64) -> Mask:
-    """Give some bits; see `packing.take_bits`."""
+    """Gather bits; see `packing.take_bits`."""
     bits = np.empty(rows.size, np.bool_)
     for i in range(rows.size):
         bits[i] = (packed[rows[i] >> 3] >> np.uint8(rows[i] & 7)) & 1
@@ -39,14 +39,14 @@ _SIGNED = ("int8", "int16", "int32", "int64")
     ]
 )
 def widen(numbers: NDArray[Any], base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers as the values they stand for; see `packing.widen`."""
+    """Decode numbers; see `packing.widen`."""
     for i in range(numbers.size):
         into[i] = np.int64(numbers[i]) * scale + base
 
 
 @compiled(*[f"void({kind}[::1], int64, float64[::1])" for kind in _SIGNED])
 def divide(numbers: NDArray[Any], divisor: int, into: NDArray[np.float64]) -> None:
-    """Give numbers divided by another one; see `packing.divide`."""
+    """Decode scaled floats; see `packing.divide`."""
     by = np.float64(divisor)
     for i in range(numbers.size):
         into[i] = np.float64(numbers[i]) / by
@@ -66,9 +66,9 @@ _WHOLE = [types.int8[::1], types.int16[::1], types.int32[::1]]
 
 @compiled(*_pack_signatures([*_WHOLE, types.int64[::1]], types.int64))
 def _pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any], width: int) -> bool:
-    """Write numbers of so many bytes; gives whether all fit."""
+    """Encode values, and return whether all are exact and fit in `width` bytes."""
     right = np.int64(64 - 8 * width)
-    # The bits in which any of them is not what it must be.
+    # Becomes nonzero if any number overflows or is inexact.
     wrong = np.int64(0)
     if scale != 1:
         for i in range(values.size):
@@ -91,7 +91,7 @@ def _pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArra
 
 @compiled(*_pack_signatures(_WHOLE))
 def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray[Any]) -> bool:
-    """Write narrower numbers; see `packing.pack`."""
+    """Encode values; see `packing.pack`."""
     for start in range(0, values.size, _CHUNK):
         some = slice(start, start + _CHUNK)
         if not _pack(values[some], valid[some], base, scale, into[some], into.itemsize):
@@ -101,7 +101,7 @@ def pack(values: NDArray[Any], valid: Mask, base: int, scale: int, into: NDArray
 
 @compiled(*_pack_signatures([types.uint8[:, ::1]]))
 def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U8) -> bool:
-    """Write numbers in some bytes each; see `packing.pack_bytes`."""
+    """Encode values in a few bytes each; see `packing.pack_bytes`."""
     packed, width = into.reshape(-1), into.shape[1]
     numbers = np.empty(_CHUNK, np.int64)
     words = numbers.view(np.uint8)
@@ -112,7 +112,7 @@ def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U
         for i in range(values[some].size):
             at = (start + i) * width
             if at + 8 <= packed.size:
-                # What is written too much is the next one's.
+                # The following numbers overwrite the excess bytes.
                 copy_word(packed, at, words, 8 * i)
             else:
                 packed[at : at + width] = words[8 * i : 8 * i + width]
@@ -121,10 +121,10 @@ def pack_bytes(values: NDArray[Any], valid: Mask, base: int, scale: int, into: U
 
 @compiled(*[f"void(uint8[:, ::1], int64, int64, {wide}[::1])" for wide in _WIDE])
 def widen_bytes(numbers: U8, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give numbers of some bytes as the values they stand for; see `packing.widen_bytes`."""
+    """Decode numbers of a few bytes each; see `packing.widen_bytes`."""
     packed, width = numbers.reshape(-1), numbers.shape[1]
     left, right = np.uint64(64 - 8 * width), np.int64(64 - 8 * width)
-    # Of the last ones less than eight bytes can be read.
+    # An eight-byte load of the last numbers would be out of bounds.
     n_whole = (packed.size - 8) // width + 1 if packed.size >= 8 else 0
     for i in range(n_whole):
         into[i] = (np.int64(load_word(packed, i * width) << left) >> right) * scale + base
@@ -134,7 +134,7 @@ def widen_bytes(numbers: U8, base: int, scale: int, into: NDArray[Any]) -> None:
 
 @compiled(*[f"void(uint8[:, ::1], int64[::1], int64, int64, {wide}[::1])" for wide in _WIDE])
 def take_bytes(numbers: U8, rows: I64, base: int, scale: int, into: NDArray[Any]) -> None:
-    """Give some of the numbers of some bytes; see `packing.take_bytes`."""
+    """Decode the given rows; see `packing.take_bytes`."""
     packed, width = numbers.reshape(-1), numbers.shape[1]
     left, right = np.uint64(64 - 8 * width), np.int64(64 - 8 * width)
     for i in range(into.size):

@@ -1,7 +1,4 @@
-"""Postings: constants that lie close together, each with the operations that want it.
-
-Rules of the file: as in `crescando.engine.kernels.probing`.
-"""
+"""The kernel that builds a direct predicate index, which maps densely spaced constants to their operations."""
 
 from __future__ import annotations
 
@@ -12,24 +9,19 @@ from crescando.engine.kernels.base import I32, I64, U64, kernel
 
 @kernel
 def post_direct(keys: I64, operations: I64, base: int, spread: int) -> tuple[U64, I32, I64, I64, I64]:
-    """Post operations to their constants, for `probing.find_direct`.
+    """Build posting lists for `probing.find_direct` from (constant, operation) pairs.
 
-    Parameters
-    ----------
-    keys : ndarray of int64, shape (n,)
-        Constants, from `base` to before ``base + spread``.
-    operations : ndarray of int64, shape (n,)
-    base, spread : int
+    All `keys` are in ``range(base, base + spread)``. A constant's *entry* is its rank among the distinct
+    ones.
 
     Returns
     -------
     bits : ndarray of uint64, shape (spread // 64 + 1,)
-        Bit ``key - base`` is set for every constant; a constant's place is how many are less.
+        Bit ``key - base`` is set for every constant.
     heads : ndarray of int32, shape (spread // 64 + 1,)
-        How many are set before each word.
-    starts, counts : ndarray of int64, shape (n_places,)
-    posted : ndarray of int64, shape (n,)
-        Place p has the operations ``starts[p]``, …, in the order in which they came.
+        The number of set bits before each word.
+    starts, counts, postings : ndarray of int64
+        Entry e has the operations ``postings[starts[e] : starts[e] + counts[e]]``, in input order.
     """
     n_words = spread // 64 + 1
     order = np.argsort(keys, kind="stable")

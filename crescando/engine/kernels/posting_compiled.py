@@ -1,7 +1,4 @@
-"""Postings, compiled by numba: the twins of `crescando.engine.kernels.posting`.
-
-Rules of the file: as in `crescando.engine.kernels`.
-"""
+"""The numba version of `crescando.engine.kernels.posting`."""
 
 from __future__ import annotations
 
@@ -16,13 +13,13 @@ from crescando.engine.kernels.lanes import count_bits
 _ONE, _SIXTY_THREE = np.uint64(1), np.uint64(63)
 
 _INTS = types.int64[::1]
-_tuple: Any = types.Tuple  # numba has no types for it.
+_tuple: Any = types.Tuple  # numba has no type stubs.
 _POSTED = _tuple((types.uint64[::1], types.int32[::1], _INTS, _INTS, _INTS))
 
 
 @njit(cache=True, nogil=True, inline="always")
 def place_of(offset: Any, bits: U64, heads: I32) -> Any:
-    """Give how many bits are set before one."""
+    """Return the number of set bits before bit `offset`."""
     word = offset >> 6
     before = (_ONE << (np.uint64(offset) & _SIXTY_THREE)) - _ONE
     return heads[word] + np.int64(count_bits(bits[word] & before))
@@ -36,7 +33,7 @@ def place_of(offset: Any, bits: U64, heads: I32) -> Any:
     error_model="numpy",
 )
 def post_direct(keys: I64, operations: I64, base: int, spread: int) -> tuple[U64, I32, I64, I64, I64]:
-    """Post operations to constants; see `posting.post_direct`."""
+    """Build posting lists; see `posting.build_postings`."""
     bits = np.zeros(spread // 64 + 1, np.uint64)
     for i in range(keys.size):
         offset = keys[i] - base

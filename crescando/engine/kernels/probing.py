@@ -1,8 +1,8 @@
 """Kernels that probe a predicate index with a column and pair the matching rows with operations.
 
-Rules of the file: keys are a column's integers as they lie in memory; what
-they are compared with is int64. Rows and places come out ascending by row, so
-that pieces of a block can be put together without sorting.
+`keys` are a column's integers in their stored width; constants are int64. The ``find_*`` kernels return the
+matching rows and, for each, its *entry*: the index of its constant or interval. Rows are in ascending order,
+so the results for parts of a block can be concatenated without sorting.
 """
 
 from __future__ import annotations
@@ -15,12 +15,14 @@ from numpy.typing import NDArray
 from crescando.engine.kernels.base import I32, I64, U64, Mask, kernel
 
 GOLDEN = np.uint64(0x9E37_79B9_7F4A_7C15)
-"""2**64 divided by the golden ratio: multiplying by it spreads neighbours (Knuth, TAOCP 6.4)."""
+"""2**64 divided by the golden ratio, for Fibonacci hashing (Knuth, TAOCP 6.4)."""
 
 HASH_LOW, HASH_HIGH = np.uint64(0x9E37_79B1), np.uint64(0x85EB_CA6B)
-"""What the halves of a key are multiplied by, and summed, for a hash of 32 bits: processors multiply
-many small numbers at once. Primes, the first of them near 2**32 divided by the golden ratio (xxHash)
-and the second of murmur3."""
+"""Multipliers for the two halves of a key. The hash has 32 bits because 32-bit multiplication vectorises
+well.
+Both are primes: the first, near 2**32 divided by the golden ratio, is from xxHash, and the second from
+murmur3.
+"""
 
 _SIX, _LOW_SIX, _ONE = np.uint64(6), np.uint64(63), np.uint64(1)
 _LOW_HALF = np.uint64(0xFFFF_FFFF)
@@ -31,7 +33,7 @@ def _wide(keys: NDArray[Any]) -> U64:
 
 
 def hash_keys(keys: NDArray[Any], shift: int) -> U64:
-    """Give the upper bits, after `shift`, of the 32-bit hash of each key."""
+    """Return the 32-bit hash of each key, shifted right by `shift`."""
     wide = _wide(keys)
     mixed = (wide & _LOW_HALF) * HASH_LOW + (wide >> np.uint64(32)) * HASH_HIGH
     hashed: U64 = (mixed & _LOW_HALF) >> np.uint64(shift)
@@ -45,24 +47,12 @@ def _test(bits: U64, at: U64) -> NDArray[np.bool_]:
 
 
 FEW = 12
-"""So many constants are compared with every key, which is faster than to look each key up (measured)."""
+"""Up to this many constants, comparing each key with all of them measured faster than a lookup."""
 
 
 @kernel
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
-    """Find a few constants, by comparing.
-
-    Parameters
-    ----------
-    keys : ndarray, shape (n,)
-    constants : ndarray of int64, shape (n_constants,)
-        Distinct, at most `FEW`.
-
-    Returns
-    -------
-    rows, places : ndarray of int64
-        Rows whose key is a constant, ascending, and the constant's index.
-    """
+    """Find the rows that equal one of at most `FEW` distinct constants, by direct comparison."""
     places = np.full(len(keys), -1, np.int8)
     for place, constant in enumerate(constants):
         places[keys == constant] = place
@@ -72,35 +62,16 @@ def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
 
 @kernel
 def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
-    """Give the rows, ascending, whose key lies in a closed interval.
-
-    Parameters
-    ----------
-    keys : ndarray, shape (n,)
-    low, high : int
-    """
+    """Return the rows whose key is in the closed interval from `low` to `high`."""
     wide = keys.astype(np.int64, copy=False)
     return ((wide >= low) & (wide <= high)).nonzero()[0]
 
 
 @kernel
 def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I64, I64]:
-    """Find constants that lie close together, by offset.
+    """Find the rows that equal a constant, in a bitmap indexed by ``key - base``.
 
-    Parameters
-    ----------
-    keys : ndarray, shape (n,)
-    base : int
-        The least constant.
-    bits : ndarray of uint64, shape (n_words,)
-        Bit ``key - base`` is set for every constant.
-    heads : ndarray of int32, shape (n_words,)
-        How many bits are set before each word.
-
-    Returns
-    -------
-    rows, places : ndarray of int64
-        Rows whose key is a constant, ascending, and how many constants are less.
+    `bits` and `heads` come from `posting.build_postings`. An entry is the constant's rank.
     """
     offset = _wide(keys) - np.uint64(base & 0xFFFF_FFFF_FFFF_FFFF)
     within = offset < np.uint64(64 * len(bits))
@@ -114,25 +85,12 @@ def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I
 
 @kernel
 def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants: I64) -> tuple[I64, I64]:
-    """Find constants that lie anywhere, by hash.
+    """Find the rows that equal a constant, in a hash table guarded by a bitmap.
 
-    A key's hash has 32 bits; the upper ones, after `shift`, choose a bit of
-    `bits` and, without their last six, an entry of `heads`.
-
-    Parameters
-    ----------
-    keys : ndarray, shape (n,)
-    shift : int
-    bits : ndarray of uint64, shape (2**(26 - shift),)
-    heads : ndarray of int64, shape (2**(26 - shift) + 1,)
-        Constants ``heads[i]:heads[i + 1]`` are those whose bit is in word i of `bits`.
-    constants : ndarray of int64, shape (n_constants,)
-        Distinct, ascending by hash.
-
-    Returns
-    -------
-    rows, places : ndarray of int64
-        Rows whose key is a constant, ascending, and the constant's index.
+    Bit ``hash_keys(constant, shift)`` of `bits`, which has ``2**(26 - shift)`` words, is set for every
+    constant.
+    `constants` are distinct and sorted by hash; ``constants[heads[i]:heads[i + 1]]`` have their bits in word
+    i.
     """
     hashed = hash_keys(keys, shift)
     rows = _test(bits, hashed).nonzero()[0]
@@ -154,26 +112,20 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
 def find_intervals(
     keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
 ) -> tuple[I64, I64]:
-    """Find the elementary interval in which each key lies, if any constant covers it.
+    """Find the rows whose key is in an elementary interval that some operation's range covers.
 
     Parameters
     ----------
-    keys : ndarray, shape (n,)
     base, shift : int
         A key's bucket is ``(key - base) >> shift``; no interval begins below `base`.
     bits : ndarray of uint64
-        Bit i is set if bucket i meets a covered interval. The last bucket takes all larger keys.
+        Bit i is set if bucket i overlaps a covered interval. The last bucket takes all larger keys.
     heads : ndarray of int64, shape (len(bits) + 1,)
-        Keys whose bucket is in word i lie in interval ``heads[i]`` or a later one, up to ``heads[i + 1]``.
-    borders : ndarray of int64, shape (n_intervals,)
-        Where each elementary interval begins, ascending; it ends before the next.
+        A key whose bucket is in word i lies in one of the intervals ``heads[i]`` to ``heads[i + 1]``.
+    bounds : ndarray of int64, shape (n_intervals,)
+        The ascending lower bounds of the intervals. Each interval ends where the next begins.
     counts : ndarray of int64, shape (n_intervals,)
-        How many constants cover each interval.
-
-    Returns
-    -------
-    rows, places : ndarray of int64
-        Rows whose key is covered, ascending, and the interval's index.
+        The number of ranges that cover each interval.
     """
     wide = keys.astype(np.int64, copy=False)
     above = wide >= base
@@ -187,15 +139,7 @@ def find_intervals(
 
 @kernel
 def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
-    """Mix a column, without its last `shift` bits, into the composite key of each row.
-
-    Parameters
-    ----------
-    into : ndarray of uint64, shape (n,)
-        Changed in place.
-    keys : ndarray, shape (n,)
-    shift : int
-    """
+    """Mix ``keys >> shift`` into each row's composite hash, in place."""
     part = (keys.astype(np.int64, copy=False) >> np.int64(shift)).view(np.uint64)
     np.bitwise_xor(into, part, out=into)
     np.multiply(into, GOLDEN, out=into)
@@ -204,18 +148,7 @@ def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
 
 @kernel
 def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) -> Mask:
-    """Say of pairs whether the row's key lies in the operation's closed interval.
-
-    Parameters
-    ----------
-    keys : ndarray, shape (n_rows,)
-    rows, operations : ndarray of int64, shape (n,)
-    low, high : ndarray of int64, shape (n_operations,)
-
-    Returns
-    -------
-    ndarray of bool, shape (n,)
-    """
+    """Return for each (row, operation) pair whether the row's key is in the operation's closed interval."""
     found = keys[rows].astype(np.int64, copy=False)
     inside: Mask = (found >= low[operations]) & (found <= high[operations])
     return inside
@@ -223,18 +156,9 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
 
 @kernel
 def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
-    """Pair each found row with the operations of its constant.
+    """Expand each row into one (row, operation) pair per operation in its entry's posting list.
 
-    Parameters
-    ----------
-    rows, places : ndarray of int64, shape (n,)
-    starts, counts : ndarray of int64
-        Operations ``starts[p]``, … of constant p.
-    operations : ndarray of int64
-
-    Returns
-    -------
-    rows, operations : ndarray of int64
+    The list of entry e is ``operations[starts[e] : starts[e] + counts[e]]``.
     """
     times = counts[places]
     total = int(times.sum())
@@ -245,17 +169,9 @@ def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -
 
 @kernel
 def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, size: int) -> None:
-    """Append a column, without its last `shift` bits, to the number of each row as its last digit.
+    """Append ``(key >> shift) - base`` as the last digit of each row's mixed-radix composite key, in place.
 
-    Parameters
-    ----------
-    into : ndarray of int32 or int64, shape (n,)
-        Changed in place; negative where an earlier digit was out of range, and then left so.
-    keys : ndarray, shape (n,)
-    base, shift : int
-        The digit is ``(key >> shift) - base``.
-    size : int
-        How many digits there are; where it is not one of them, the number becomes -1.
+    `size` is the digit's radix. The composite key becomes -1 if this digit or an earlier one is out of range.
     """
     digit = (keys.astype(np.int64, copy=False) >> np.int64(shift)).view(np.uint64)
     digit = digit - np.uint64(base & 0xFFFF_FFFF_FFFF_FFFF)
@@ -275,20 +191,9 @@ def pair_within(
     low: I64,
     high: I64,
 ) -> tuple[I64, I64]:
-    """Pair each found row with those operations of its constant in whose closed interval its key lies.
+    """Like `expand_pairs`, but keep only the pairs whose key is in the operation's closed interval.
 
-    Parameters
-    ----------
-    rows, places, starts, counts, operations : ndarray of int64
-        As in `pair_up`.
-    keys : ndarray, shape (n_rows,)
-        By row.
-    low, high : ndarray of int64
-        Beside `operations`.
-
-    Returns
-    -------
-    rows, operations : ndarray of int64
+    `keys` is indexed by row; `low` and `high` are parallel to `operations`.
     """
     paired, at = pair_up(rows, places, starts, counts, np.arange(len(operations)))
     found = keys[paired].astype(np.int64, copy=False)

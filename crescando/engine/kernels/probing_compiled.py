@@ -1,4 +1,8 @@
-"""The numba versions of `crescando.engine.kernels.probing`."""
+"""The numba versions of `crescando.engine.kernels.probing`.
+
+The ``find_*`` kernels filter a chunk of rows with the SIMD tests of `simd`, then look up only the survivors.
+A chunk's last keys are copied to `tail`, because a test always reads `LANES` keys.
+"""
 
 from __future__ import annotations
 
@@ -32,15 +36,15 @@ _LOW_HALF = np.uint64(0xFFFF_FFFF)
 
 
 _CHUNK = 4096
-"""Rows that are tested before survivors are put aside: large temporaries would be fresh pages every time."""
+"""Rows filtered at a time. A larger temporary array would need fresh pages on every call."""
 
 
 _AHEAD = 256
-"""How many keys ahead of the test their load is begun (measured: from 64 to 1,024 do about as well)."""
+"""The prefetch distance in keys. Values from 64 to 1,024 measured about the same."""
 
 
 def _each(result: str, arguments: str) -> list[str]:
-    """Write a signature for every physical type in the place of ``K``."""
+    """Return one signature per physical type, which replaces ``K``."""
     return [f"{result}({arguments.replace('K', kind)})" for kind in PHYSICAL]
 
 
@@ -49,7 +53,7 @@ _PAIR = "UniTuple(int64[::1], 2)"
 
 @compiled("int64[::1](int64[::1], int64, int64)")
 def _with_room(array: I64, used: int, wanted: int) -> I64:
-    """Give the array, or a copy with room for more numbers."""
+    """Return the array, or a larger copy if `extra` more elements do not fit."""
     if used + wanted <= array.size:
         return array
     larger = np.empty(max(2 * array.size, used + wanted), np.int64)
@@ -66,25 +70,25 @@ def _hash(key: Any, right: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def _first(count: Any) -> Any:
-    """Give a word with so many bits set, fewer than all."""
+    """Return a word whose lowest `count` bits are set; `count` is below 64."""
     return (_ONE << np.uint64(count)) - _ONE
 
 
 @njit(cache=True, nogil=True, inline="always")
 def _look_ahead(keys: Any, at: Any) -> None:
-    """Begin to load keys that are tested soon: gathers leave the processor no room to see them coming."""
+    """Prefetch upcoming keys, because the gathers keep the processor from running ahead to load them."""
     prefetch(keys, at + _AHEAD)
     if keys.itemsize == 8:
-        # Sixteen of them are two lines of the cache.
+        # Sixteen 64-bit keys span two cache lines.
         prefetch(keys, at + _AHEAD + LANES // 2)
 
 
 @compiled(*_each(_PAIR, "K[::1], int64[::1]"))
 def find_few(keys: NDArray[Any], constants: I64) -> tuple[I64, I64]:
-    """Find a few constants, by comparing; see `probing.find_few`."""
+    """Compare with a few constants; see `probing.find_few`."""
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
-    # Those that no key of this type can be are left out, and the last one fills the places that are left.
+    # Drop constants outside the key type's range, and pad by repeating the last one.
     wanted = np.empty(FEW, keys.dtype)
     n_wanted = 0
     for place in range(constants.size):
@@ -133,7 +137,7 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
     rows = np.empty(_CHUNK, np.int64)
     if low > high:
         return rows[:0].copy()
-    # It wraps round where it is more than an int64 holds; compared as it is without a sign, it fits.
+    # This may overflow int64, but is correct in the unsigned comparison.
     span = high - low
     chunk = np.empty(_CHUNK + LANES, np.int32)
     rest = np.zeros(LANES, keys.dtype)
@@ -159,7 +163,7 @@ def find_between(keys: NDArray[Any], low: int, high: int) -> I64:
 
 @compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int32[::1]"))
 def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I64, I64]:
-    """Find constants that lie close together, by offset; see `probing.find_direct`."""
+    """Probe a direct index; see `probing.find_direct`."""
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
     chunk = np.empty(_CHUNK + LANES, np.int32)
@@ -189,7 +193,7 @@ def find_direct(keys: NDArray[Any], base: int, bits: U64, heads: I32) -> tuple[I
 
 @compiled(*_each(_PAIR, "K[::1], int64, uint64[::1], int64[::1], int64[::1]"))
 def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants: I64) -> tuple[I64, I64]:
-    """Find constants that lie anywhere, by hash; see `probing.find_hashed`."""
+    """Probe a hash index; see `probing.find_hashed`."""
     right = np.uint64(shift)
     rows = np.empty(_CHUNK, np.int64)
     places = np.empty(_CHUNK, np.int64)
@@ -225,7 +229,7 @@ def find_hashed(keys: NDArray[Any], shift: int, bits: U64, heads: I64, constants
 def find_intervals(
     keys: NDArray[Any], base: int, shift: int, bits: U64, heads: I64, borders: I64, counts: I64
 ) -> tuple[I64, I64]:
-    """Find the elementary interval of each key; see `probing.find_intervals`."""
+    """Probe an interval index; see `probing.find_intervals`."""
     right = np.uint64(shift)
     last = np.uint64(64 * bits.size - 1)
     low = np.uint64(base)
@@ -267,7 +271,7 @@ def find_intervals(
 
 @compiled(*_each("void", "uint64[::1], K[::1], int64"))
 def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
-    """Mix a column into the composite key of each row; see `probing.fold`."""
+    """Mix a column into composite hashes; see `probing.mix_column`."""
     for i in range(into.size):
         mixed = (into[i] ^ np.uint64(np.int64(keys[i]) >> shift)) * GOLDEN
         into[i] = mixed ^ (mixed >> _THIRTY_TWO)
@@ -275,7 +279,7 @@ def fold(into: U64, keys: NDArray[Any], shift: int) -> None:
 
 @compiled(*_each("boolean[::1]", "K[::1], int64[::1], int64[::1], int64[::1], int64[::1]"))
 def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) -> Mask:
-    """Say of pairs whether the row's key lies in the operation's interval; see `probing.within`."""
+    """Test pairs against their intervals; see `probing.within`."""
     inside = np.empty(rows.size, np.bool_)
     for j in range(rows.size):
         key = np.int64(keys[rows[j]])
@@ -286,8 +290,8 @@ def within(keys: NDArray[Any], rows: I64, operations: I64, low: I64, high: I64) 
 
 @compiled(f"{_PAIR}(int64[::1], int64[::1], int64[::1], int64[::1], int64[::1])")
 def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> tuple[I64, I64]:
-    """Pair each found row with the operations of its constant; see `probing.pair_up`."""
-    # What lies anywhere is loaded where nothing depends on it, so that waiting for memory overlaps.
+    """Expand rows into (row, operation) pairs; see `probing.expand_pairs`."""
+    # The random loads have a loop of their own, so that their cache misses overlap.
     firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
     total = 0
     for j in range(places.size):
@@ -307,7 +311,7 @@ def pair_up(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -
 
 @compiled(*[f"void({wide}[::1], {kind}[::1], int64, int64, int64)" for wide in _WIDE for kind in PHYSICAL])
 def append_digit(into: NDArray[Any], keys: NDArray[Any], base: int, shift: int, size: int) -> None:
-    """Append a column to the number of each row; see `probing.append_digit`."""
+    """Append a column to composite keys; see `probing.append_digit`."""
     low, span = np.uint64(base), np.uint64(size)
     for i in range(into.size):
         digit = np.uint64(np.int64(keys[i]) >> shift) - low
@@ -331,7 +335,7 @@ def pair_within(
     low: I64,
     high: I64,
 ) -> tuple[I64, I64]:
-    """Pair rows with the operations in whose interval they lie; see `probing.pair_within`."""
+    """Expand and filter pairs; see `probing.expand_within`."""
     firsts, times = np.empty(places.size, np.int64), np.empty(places.size, np.int64)
     total = 0
     for j in range(places.size):
@@ -344,7 +348,7 @@ def pair_within(
         row = rows[j]
         key = np.int64(keys[row])
         for k in range(firsts[j], firsts[j] + times[j]):
-            # Written in any case, so that nothing has to be foreseen.
+            # Write unconditionally, to avoid an unpredictable branch.
             paired[done] = row
             chosen[done] = operations[k]
             done += np.int64(low[k] <= key) & np.int64(key <= high[k])

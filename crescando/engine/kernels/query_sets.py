@@ -1,4 +1,7 @@
-"""Kernels that serve many operations at once. A bitmap has one bit per table row."""
+"""Kernels that list, group and aggregate the rows of many operations, and match many patterns, at once.
+
+A bitmap has one bit per table row, and each operation has its own. A *cell* is the slot of one group.
+"""
 
 from __future__ import annotations
 
@@ -29,7 +32,7 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
 def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I64, bool]]) -> I64:
     """Aggregate each bitmap's rows by cell; the result has the shape (fields, bitmaps, cells).
 
-    A field is a number for each row, and whether its minimum is wanted instead of its sum.
+    A field is a number for each row, and a flag that selects the minimum instead of the sum.
     """
     found = np.zeros((len(fields), len(bitmaps), n_cells), np.int64)
     found[[is_minimum for _, is_minimum in fields]] = NO_MINIMUM
@@ -64,11 +67,12 @@ def reduce_lanes(bitmaps: U64, numbers: I32 | I64, is_minimum: bool) -> I64:
 def number_keys(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> tuple[int, int]:
-    """Number the distinct (parent, key) pairs in order of first occurrence, from `n_used` on.
+    """Number the distinct (parent, key) pairs in order of first occurrence, starting at `n_used`.
 
-    `table` is a hash table of (key, ``parent << 32 | number``) rows, in which -1 marks a free one. Its
-    size is a power of two. Stops early rather than exceed ``len(firsts)`` new pairs, whose positions go
-    there. Returns how many of `numbers` were filled, and the count of new pairs.
+    `table` is a hash table of (key, ``parent << 32 | number``) rows, where -1 marks a free slot. Its size is
+    a
+    power of two. The first position of each new pair goes to `firsts`, and the kernel stops early if that is
+    full. Return how many of `numbers` were filled, and the count of new pairs.
     """
     last, shift = len(table) - 1, np.uint64(65 - len(table).bit_length())
     mixed = (keys.view(np.uint64) ^ parents.view(np.uint64) * HASH_PARENT) * HASH_KEY
@@ -110,7 +114,7 @@ def number_cells(
     """Like `number_keys`, for a table that holds the number, or -1, at ``parent * span + key - low``."""
     cells = parents * span + (keys - low)
     absent = (table[cells] < 0).nonzero()[0][::-1]
-    table[cells[absent]] = absent  # The last assignment stays, which is that of the first occurrence.
+    table[cells[absent]] = absent  # The last assignment wins, which is the first occurrence.
     leaders = absent[table[cells[absent]] == absent][::-1]
     table[cells[leaders]] = n_used + np.arange(len(leaders))
     firsts[: len(leaders)], numbers[:] = leaders, table[cells]
@@ -121,7 +125,9 @@ def number_cells(
 def run_automata(heap: U8, starts: I64, lengths: I64, moves: U32, initial: U32) -> U32:
     """Run bit-parallel automata over strings, and return their final states; shape (words, strings).
 
-    On byte b, the states in ``moves[b, 0]`` follow the next lower one, and those in ``moves[b, 1]`` stay.
+    On byte b, state i is entered from state i - 1 if bit i of ``moves[b, 0]`` is set, and stays active if bit
+    i of
+    ``moves[b, 1]`` is set.
     """
     states, active = np.tile(initial, (len(starts), 1)), np.arange(len(starts))
     for at in range(int(lengths.max(initial=0))):

@@ -23,7 +23,8 @@ _variable: Any = cgutils.alloca_once_value
 _ONE = np.uint64(1)
 
 _TILE = 32
-"""The words of each bitmap that are processed together. This many narrow numbers can be summed."""
+"""Words of each bitmap processed together. This many 32-bit numbers below `NARROW_SUM_MAX` cannot overflow.
+"""
 
 
 @_kernel(["(uint64[:, ::1], int64[::1])"])
@@ -52,7 +53,7 @@ def list_rows(bitmaps: U64, counts: I64) -> I64:
 
 
 def _updater(is_minimum: bool) -> Any:
-    """Return an intrinsic that merges a number into those of eight totals that a byte selects."""
+    """Return an intrinsic that merges a number into eight totals, under an eight-bit mask."""
 
     def update(context: Any, address: Any, chosen: Any, number: Any) -> Any:
         def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -140,7 +141,7 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
 
 
 def _folder(bits: int, is_minimum: bool) -> Any:
-    """Return an intrinsic that merges the numbers that some words select into 64 totals, using registers."""
+    """Return an intrinsic that merges the numbers selected by bitmap words into 64 totals, using registers."""
     n = 512 // bits
     vector, wide = ir.VectorType(ir.IntType(bits), n), ir.VectorType(ir.IntType(64), n)
 

@@ -1,4 +1,4 @@
-"""Kernels that aggregate and copy columns in their stored encoding."""
+"""Kernels that aggregate and copy columns in their stored encoding. A *cell* is the slot of one group."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]
 
 @kernel
 def extremes(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]:
-    """Return the minimum and maximum of each cell; in an empty cell the minimum is the greater."""
+    """Return the minimum and maximum of each cell. In an empty cell the minimum exceeds the maximum."""
     low, high, wide = np.full(n_cells, 1 << 32), np.full(n_cells, -1 << 32), numbers.astype(np.int64)
     np.minimum.at(low, cells, wide)
     np.maximum.at(high, cells, wide)
@@ -57,7 +57,9 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
 def copy_widened(
     into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
-    """Set ``into[places] = base + scale * numbers[rows]``; a matrix holds numbers of three bytes."""
+    """Set ``into[positions] = base + scale * numbers[rows]``; two-dimensional `numbers` have three bytes
+    each.
+    """
     values = np.empty(len(rows), into.dtype)
     (packing.widen if numbers.ndim == 1 else packing.widen_bytes)(numbers[rows], base, scale, values)
     into[places] = values
@@ -65,7 +67,7 @@ def copy_widened(
 
 @kernel
 def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
-    """Set ``into[places]`` to the bits of some rows."""
+    """Set ``into[positions]`` to the bits of the given rows."""
     into[places] = packing.take_bits(packed, rows)
 
 

@@ -26,7 +26,7 @@ def totals(cells: Cells, numbers: NDArray[Any], n_cells: int) -> tuple[I64, I64]
             counts[cells[i]] += 1
             sums[cells[i]] += numbers[i]
         return counts, sums
-    # One word holds both, and four copies keep consecutive rows of one cell from waiting for each other.
+    # One word holds both sum and count. Four copies avoid a dependency between consecutive rows of a cell.
     words = np.zeros(4 * n_cells, np.int64)
     for i in range(cells.size):
         words[np.uint64(4 * np.int64(cells[i]) + (i & 3))] += (np.int64(numbers[i]) << 22) + 1
@@ -75,7 +75,7 @@ def float_totals(groups: I64 | Cells, numbers: NDArray[np.float64], n_groups: in
 def copy_widened(
     into: NDArray[Any], places: I64, numbers: NDArray[Any], rows: I64, base: int, scale: int
 ) -> None:
-    """Decode some rows into their places."""
+    """Decode the given rows into their output positions."""
     for i in range(rows.size):
         row = rows[i]
         if numbers.ndim == 1:
@@ -88,7 +88,7 @@ def copy_widened(
 
 @_kernel(["(boolean[::1], int64[::1], uint8[::1], int64[::1])"])
 def copy_bits(into: Mask, places: I64, packed: U8, rows: I64) -> None:
-    """Copy the bits of some rows into their places."""
+    """Copy the bits of the given rows into their output positions."""
     for i in range(rows.size):
         into[places[i]] = (packed[rows[i] >> 3] >> (rows[i] & 7)) & 1
 

@@ -1,8 +1,7 @@
-"""Where texts have their place in an order: binary search for many at once.
+"""Batched binary search in a dictionary's sort order.
 
-Rules of the file: an order is a permutation of the texts of a heap, beside it
-the first eight bytes of each as a number that sorts as they do, so that most
-comparisons touch no text. Order is by bytes, a text below what goes on after it.
+Strings are ordered bytewise, so a prefix sorts before its extensions. The search first compares the leading
+eight bytes as integers, so that most steps do not read the heap.
 """
 
 from __future__ import annotations
@@ -30,28 +29,26 @@ def search_order(
     lengths: I64,
     as_prefix: Mask,
 ) -> tuple[I64, I64]:
-    """Find the place of slices among texts in order.
+    """Find the range of sorted strings that equal each needle or, where `as_prefix` is set, start with it.
 
     Parameters
     ----------
     heap, offsets : ndarray
-        Of a pool; see `borders`.
-    order : ndarray of int32, shape (n_texts,)
-        Texts, ascending.
-    prefixes : ndarray of uint64, shape (n_texts,)
-        The first eight bytes of each, in this order; see `texts.load_prefixes`.
-    sought, starts, lengths : ndarray
-        What is sought, in a heap of its own; shape (n,).
-    as_prefix : ndarray of bool, shape (n,)
+        The dictionary's strings; see `string_offsets`.
+    order : ndarray of int32, shape (n_strings,)
+        The codes, sorted by string.
+    prefixes : ndarray of uint64, shape (n_strings,)
+        The `strings.load_prefixes` of these strings, in the same order.
+    needles, starts, lengths : ndarray
+        The strings to search for, as slices of their own heap.
 
     Returns
     -------
     low, high : ndarray of int64, shape (n,)
-        How many texts lie below the slice; and how many lie below or are equal
-        to it, or, where `as_prefix`, lie below or begin with it.
+        The matches are ``order[low:high]``. If there are none, both are the insertion point.
     """
     words = load_prefixes(sought, starts, lengths)
-    # Of a text that begins with a slice, the bytes after it are anything.
+    # For a prefix search, the upper bound fills the rest of the word with ones.
     spare = np.where(as_prefix, 8 - np.minimum(lengths, 8), 0).astype(np.uint64) << np.uint64(3)
     tops = words | np.where(spare > 0, _ALL >> (np.uint64(64) - np.maximum(spare, np.uint64(1))), 0)
     low = np.searchsorted(prefixes, words, side="left")
@@ -60,7 +57,7 @@ def search_order(
     arguments = (heap, offsets, order, sought, starts, lengths, as_prefix)
     low = _narrow(low, tied, False, *arguments)
     ends = _narrow(low, tied, True, *arguments)
-    # Short prefixes are settled by their word: nothing else has it and more bytes.
+    # The words alone determine the upper bound for a prefix of at most eight bytes.
     open_ended = as_prefix & (lengths <= 8)
     return low, np.where(open_ended, high, ends)
 
@@ -77,7 +74,7 @@ def _narrow(
     lengths: I64,
     as_prefix: Mask,
 ) -> I64:
-    """Find by whole texts how many lie below (or, as upper bound, are not above), between two bounds."""
+    """Bisect ``low:high`` by whole strings, to each needle's lower bound or upper bound."""
     low, high = low.copy(), high.copy()
     active = (low < high).nonzero()[0]
     while len(active):

@@ -1,8 +1,6 @@
-"""The search for texts in order, compiled by numba: the twin of `crescando.engine.kernels.searching`.
+"""The numba version of `crescando.engine.kernels.searching`.
 
-Rules of the file: as in `crescando.engine.kernels`. Many searches take
-each step together: what one of them waits for from memory, others wait for at
-the same time.
+Many searches advance in lockstep, so that their cache misses overlap.
 """
 
 from __future__ import annotations
@@ -19,10 +17,10 @@ from crescando.engine.kernels.borders_compiled import begin_of, length_of
 from crescando.engine.kernels.unaligned import load_bytes, load_word, prefetch
 
 _TOGETHER = 32
-"""Searches that go in step: enough to keep memory busy, few enough for the first-level cache (a guess)."""
+"""Searches in lockstep: enough to keep memory busy, few enough for the L1 cache. Not measured."""
 
 _AHEAD = 12
-"""As in `crescando.engine.kernels.texts_compiled`."""
+"""The prefetch distance, as in `strings_compiled`."""
 
 _ONE, _EIGHT, _SIXTEEN, _THIRTY_TWO = np.uint64(1), np.uint64(8), np.uint64(16), np.uint64(32)
 _BYTES_1, _BYTES_2 = np.uint64(0x00FF_00FF_00FF_00FF), np.uint64(0x0000_FFFF_0000_FFFF)
@@ -39,7 +37,7 @@ def _compile(*signatures: Any) -> Callable[[Callable[..., Any]], Any]:
 
 @njit(cache=True, nogil=True, inline="always")
 def _swapped(word: Any) -> Any:
-    """Reverse the bytes of a word, so that it sorts as they do."""
+    """Reverse the bytes of a word, so that integer order equals byte order."""
     word = ((word >> _EIGHT) & _BYTES_1) | ((word & _BYTES_1) << _EIGHT)
     word = ((word >> _SIXTEEN) & _BYTES_2) | ((word & _BYTES_2) << _SIXTEEN)
     return (word >> _THIRTY_TWO) | (word << _THIRTY_TWO)
@@ -47,7 +45,7 @@ def _swapped(word: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def _prefix(heap: U8, at: Any, length: Any) -> Any:
-    """Read up to eight bytes as a number that sorts as they do, zero padded."""
+    """Load up to eight bytes as a zero-padded big-endian integer."""
     if length == 0:
         return np.uint64(0)
     return _swapped(load_bytes(heap, at, min(length, np.int64(8))))
@@ -55,7 +53,7 @@ def _prefix(heap: U8, at: Any, length: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
-    """Give -1, 0 or 1 as two slices sort whose zero padded first eight bytes are equal."""
+    """Compare two slices whose zero-padded first eight bytes are equal; return -1, 0 or 1."""
     shorter = min(n, m)
     done = np.int64(8)
     while done < shorter:
@@ -72,7 +70,7 @@ def _compare(left: U8, a: Any, n: Any, right: U8, b: Any, m: Any) -> Any:
 
 @njit(cache=True, nogil=True)
 def _count_below(prefixes: U64, words: U64, counts: I64) -> None:
-    """Count the numbers, ascending, that lie below each word."""
+    """Set `counts` to the number of sorted `prefixes` below each word."""
     for first in range(0, words.size, _TOGETHER):
         some = words[first : first + _TOGETHER]
         bases = counts[first : first + _TOGETHER]
@@ -102,7 +100,7 @@ def _bisect(
     as_prefix: Any,
     limit: Any,
 ) -> Any:
-    """Find where texts in order begin to compare with a slice as `limit` (0 or 1) or more."""
+    """Return the needle's lower bound (`limit` 0) or upper bound (`limit` 1) in ``order[low:high]``."""
     while low < high:
         middle = (low + high) >> 1
         code = np.int64(order[middle])
@@ -117,7 +115,7 @@ def _bisect(
 
 
 def _signature(offsets: Any) -> Any:
-    result: Any = types.UniTuple  # numba has no types for it.
+    result: Any = types.UniTuple  # numba has no type stubs.
     return result(types.int64[::1], 2)(
         _read(types.uint8),
         _read(offsets),
@@ -141,7 +139,7 @@ def search_order(
     lengths: I64,
     as_prefix: Mask,
 ) -> tuple[I64, I64]:
-    """Find the place of slices among texts in order; see `searching.search_order`."""
+    """Search sorted strings; see `searching.search_order`."""
     n = starts.size
     low, high = np.empty(n, np.int64), np.empty(n, np.int64)
     words, tops = np.empty(n, np.uint64), np.empty(n, np.uint64)
@@ -150,11 +148,11 @@ def search_order(
         words[i] = word
         if as_prefix[i] and lengths[i] < 8:
             word |= _ALL >> (np.uint64(lengths[i]) * _EIGHT)
-        # What is not above a number is below the next one; nothing is above the last.
+        # The exclusive upper bound. It wraps to 0 for the greatest word, which is handled below.
         tops[i] = word + _ONE
     _count_below(prefixes, words, low)
     _count_below(prefixes, tops, high)
-    # Loads that wait for one number each, and so all of them at once; -1 where no text is looked at.
+    # One dependent load per loop, so that cache misses overlap. -1 marks searches that need no string.
     begins, sizes = np.full(n, -1, np.int64), np.zeros(n, np.int64)
     for i in range(n):
         if tops[i] == 0:
@@ -181,7 +179,7 @@ def search_order(
             low[i] = first
             high[i] = _bisect(heap, offsets, order, first, last, sought, start, length, like, 1)
         elif length > 0 and sought[start + length - 1] == 0:
-            # A short prefix that ends in zeros: fewer of them have the same word and lie below.
+            # A short prefix that ends in zero bytes: skip shorter strings with the same padded word.
             while first < last and prefixes[first] == words[i]:
                 code = np.int64(order[first])
                 if length_of(offsets, code) >= length:

@@ -1,12 +1,12 @@
-"""Texts as slices of one heap of bytes: hashing, comparing, and a hash table of codes.
+"""Kernels that hash, compare, copy, sort and intern strings.
 
-Rules of the file: flat arrays only; a slice is a start and a length, and may
-be empty or lie at the very end. Nothing is decoded: equality is over all bytes
-and order is by bytes, which for UTF-8 is the order of code points. The table
-holds codes in open addressing, placed by the upper half of the hash as a share of
-its size. A slot holds the code, plus one, in its last bits, and before them as much
-of the hash's lower half as there is room for, the *mark*; 0 is a free slot. A mark
-never proves equality, the bytes do.
+A string is a *slice*, a start and a length, of a flat byte array called the *heap*. A slice may be empty or
+lie
+at the very end. Nothing is decoded: comparison is bytewise, which for UTF-8 equals code point order.
+
+A dictionary's hash table uses linear probing, starting at the hash's upper half scaled to the table size.
+A 32-bit slot holds ``code + 1`` in its low `bits` bits, and a *tag* from the hash's lower half in the others;
+0 marks a free slot. A matching tag is always confirmed by comparing bytes.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _WORD = (1 << 64) - 1
 _LOWER = np.uint64(0xFFFF_FFFF)
 
 _KEPT = np.array([(1 << (8 * n)) - 1 for n in range(9)], np.uint64)
-"""Which bits of a word belong to its first n bytes."""
+"""Entry n masks the first n bytes of a word."""
 
 HEAP_ROOM = 16
-"""Bytes behind the texts of a heap that is appended to; texts are copied in steps of so many."""
+"""Spare bytes at the end of a growing heap, because strings are copied in steps of this size."""
 
 _FEW = 8
-"""So few slices are walked one by one: a long one is no call per word."""
+"""Once this few slices remain, they are processed one by one, so a long one costs no NumPy call per word."""
 
 
 def mix(words: U64) -> U64:
@@ -50,20 +50,20 @@ def _mix_one(word: int) -> int:
 
 
 def load_words(heap: U8, starts: I64, lengths: I64) -> U64:
-    """Give the first eight bytes of each slice as a little-endian word, zero padded."""
+    """Return the first eight bytes of each slice as a zero-padded little-endian word."""
     if len(heap) < 8:
         heap = np.concatenate([heap, np.zeros(8, np.uint8)])
     words: U64 = np.ndarray((len(heap) - 7,), "<u8", np.ascontiguousarray(heap), 0, (1,))
     last = len(heap) - 8
     at = np.minimum(starts, last)
-    # Slices that begin in the last seven bytes are read from further left.
+    # A slice that starts in the last seven bytes is loaded from an earlier address and shifted.
     shift = np.minimum(starts - at, 7).astype(np.uint64) << np.uint64(3)
     found: U64 = (words[at] >> shift) & _KEPT[np.clip(lengths, 0, 8)]
     return found
 
 
 def load_prefixes(heap: U8, starts: I64, lengths: I64) -> U64:
-    """Give the first eight bytes of each slice as a number that sorts as they do."""
+    """Return the first eight bytes of each slice as an integer whose order equals byte order."""
     return load_words(heap, starts, lengths).byteswap()
 
 
@@ -99,7 +99,7 @@ def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
 
 @kernel
 def fingerprint_slices(heap: U8, starts: I64, lengths: I64) -> U64:
-    """Hash slices for a table in memory: one multiplication for each word of eight bytes."""
+    """Hash slices for an in-memory table. Cheaper than `hash_slices`: one multiplication per word."""
     state = lengths.astype(np.uint64) * _GOLDEN
     active = np.arange(len(starts))
     done = 0
@@ -131,7 +131,7 @@ def _fold(state: U64, words: U64) -> U64:
 def equal_slices(
     left: U8, left_starts: I64, left_lengths: I64, right: U8, right_starts: I64, right_lengths: I64
 ) -> Mask:
-    """Give where slices of two heaps are equal, pair by pair."""
+    """Compare the slices of two heaps pairwise for equality."""
     equal: Mask = left_lengths == right_lengths
     active = equal.nonzero()[0]
     done = 0
@@ -155,7 +155,7 @@ def equal_slices(
 def compare_slices(
     left: U8, left_starts: I64, left_lengths: I64, right: U8, right_starts: I64, right_lengths: I64
 ) -> NDArray[np.int8]:
-    """Give -1, 0 or 1 as slices of one heap sort before, with or after those of another."""
+    """Compare the slices of two heaps pairwise; return -1, 0 or 1 for each pair."""
     result: NDArray[np.int8] = np.sign(left_lengths - right_lengths).astype(np.int8)
     shorter = np.minimum(left_lengths, right_lengths)
     active = np.arange(len(left_starts))
@@ -182,7 +182,7 @@ def compare_slices(
 
 @kernel
 def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
-    """Copy slices end to end."""
+    """Concatenate slices into a new heap."""
     total = int(lengths.sum())
     if total == 0:
         return np.zeros(0, np.uint8)
@@ -197,7 +197,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 @kernel
 def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
-    """Copy slices with a byte 0 behind each."""
+    """Concatenate slices, with a zero byte after each."""
     data = np.ascontiguousarray(heap).data
     pairs = zip(starts.tolist(), (starts + lengths).tolist(), strict=True)
     return np.frombuffer(b"".join([bytes(data[start:stop]) + b"\0" for start, stop in pairs]), np.uint8)
@@ -205,18 +205,9 @@ def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 @kernel
 def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
-    """Copy the slices at some places of a list, none where a place is negative; gives their offsets too.
+    """Copy the strings at `indices` into a new heap, and return it with its plain offsets.
 
-    Parameters
-    ----------
-    heap, offsets : ndarray
-        See `borders`.
-    places : ndarray of int64, shape (n,)
-
-    Returns
-    -------
-    copied : ndarray of uint8
-    borders : ndarray of int64, shape (n + 1,)
+    A negative index yields an empty string. `offsets` may have either layout of `string_offsets`.
     """
     starts, lengths = slices_of(offsets, np.maximum(places, 0))
     lengths = np.where(places < 0, 0, lengths)
@@ -227,17 +218,7 @@ def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
 
 @kernel
 def deal_slices(heap: U8, offsets: NDArray[Any], places: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
-    """Copy the slices at some places of a list, part by part; as `take_slices` does.
-
-    Parameters
-    ----------
-    heap, offsets, places
-        As there.
-    part : ndarray of uint8, shape (n,)
-        The part that each slice goes to; there it comes after those before it.
-    n_parts : int
-        At most 256.
-    """
+    """Like `take_slices`, but order the output stably by `part`, which is below `n_parts` (at most 256)."""
     return take_slices(heap, offsets, places[np.argsort(part, kind="stable")])
 
 
@@ -257,25 +238,12 @@ def find_codes(
     starts: I64,
     lengths: I64,
 ) -> I64:
-    """Look texts up in a hash table.
+    """Look strings up in a dictionary's hash table; return their codes, or -1 for absent ones.
 
-    Parameters
-    ----------
-    table : ndarray of uint32, shape (less than 2**32,)
-        Marks and codes, 0 where free. At least one slot is free.
-    bits : int
-        How many bits of a slot are the code's; at most 32.
-    heap, offsets : ndarray
-        Of a pool; see `borders`.
-    hashes : ndarray of uint64, shape (n,)
-        Of what is sought.
-    sought, starts, lengths : ndarray
-        What is sought, in a heap of its own.
-
-    Returns
-    -------
-    ndarray of int64, shape (n,)
-        Codes, -1 for what is not there.
+    `table` has fewer than 2**32 slots, at least one of them free, and `bits` is at most 32. `heap` and
+    `offsets`
+    hold the dictionary's strings. `hashes`, `starts` and `lengths` describe the strings to find in the heap
+    `needles`.
     """
     found = np.full(len(hashes), -1, np.int64)
     size, shift, code_bits = len(table), np.uint64(bits), np.uint64((1 << bits) - 1)
@@ -301,7 +269,7 @@ def find_codes(
 
 @kernel
 def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
-    """Put codes from `first` on, none of which is there, into a table with room for them."""
+    """Insert consecutive new codes, starting at `first`, into a table that has room for them."""
     size, shift = len(table), np.uint64(bits)
     words = ((hashes & _LOWER) >> shift << shift) + np.arange(
         first + 1, first + 1 + len(hashes), dtype=np.uint64
@@ -310,7 +278,7 @@ def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
     while len(pending):
         free = table[slots] == 0
         table[slots[free]] = pending[free]
-        # Of codes that meet in one free slot, one is in it now; the others go on.
+        # Of the codes that collided in a free slot, one won; the others probe on.
         left = table[slots] != pending
         pending, slots = pending[left], slots[left] + 1
         slots[slots == size] = 0
@@ -329,28 +297,13 @@ def intern_slices(
     first: int,
     room: int,
 ) -> tuple[I32, int, int]:
-    """Look texts up, and append those that are not there, under the codes from `first` on.
+    """Like `find_codes`, but append absent strings to the dictionary, which has `first` strings so far.
 
-    Parameters
-    ----------
-    table, bits, hashes, sought, starts, lengths
-        As in `find_codes`.
-    heap, offsets : ndarray
-        As in `find_codes`, with room for all that is sought and `HEAP_ROOM` bytes more,
-        which may be overwritten.
-    first : int
-        How many texts there are.
-    room : int
-        How many new ones the table has room for.
+    `heap` and `offsets` need capacity for all needles, and `HEAP_PADDING` more bytes that may be overwritten.
+    The kernel stops when it would add more than `capacity` strings.
 
-    Returns
-    -------
-    codes : ndarray of int32, shape (n,)
-    n_texts : int
-        How many texts there are now.
-    done : int
-        How many were looked up before there was no room for a new one; codes of
-        the others mean nothing.
+    Return the codes, the new number of strings, and the number of needles processed. The codes of unprocessed
+    needles are arbitrary.
     """
     codes = find_codes(table, bits, heap, offsets, hashes, sought, starts, lengths)
     missing = (codes < 0).nonzero()[0]
@@ -370,12 +323,12 @@ def intern_slices(
 
 
 def first_alike(heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
-    """Give for each slice the place of the first one that is equal; `hashes` are theirs."""
+    """Return for each slice the index of the first equal slice, given their `hashes`."""
     _, firsts, inverse = np.unique(hashes, return_index=True, return_inverse=True)
     leader = firsts[inverse]
     same = equal_slices(heap, starts[leader], lengths[leader], heap, starts, lengths)
     known: dict[bytes, int] = {}
-    for place in (~same).nonzero()[0].tolist():  # Texts of one hash that differ.
+    for place in (~same).nonzero()[0].tolist():  # Hash collisions.
         data = heap[int(starts[place]) : int(starts[place] + lengths[place])].tobytes()
         leader[place] = known.setdefault(data, place)
     return leader
@@ -383,14 +336,7 @@ def first_alike(heap: U8, starts: I64, lengths: I64, hashes: U64) -> I64:
 
 @kernel
 def renumber(codes: I32, n_texts: int) -> I64:
-    """Number the texts that some codes stand for, without gaps; gives the codes that are used, ascending.
-
-    Parameters
-    ----------
-    codes : ndarray of int32, shape (n,)
-        Below `n_texts`; changed in place.
-    n_texts : int
-    """
+    """Renumber `codes` in place, in order and without gaps; return the old codes in use, ascending."""
     seen = np.zeros(n_texts, np.bool_)
     seen[codes] = True
     used = seen.nonzero()[0]
@@ -402,10 +348,10 @@ def renumber(codes: I32, n_texts: int) -> I64:
 
 
 def sort_slices(heap: U8, starts: I64, lengths: I64) -> I64:
-    """Give the order of slices, which are distinct, by their bytes."""
+    """Return the permutation that sorts distinct slices bytewise."""
     words = load_prefixes(heap, starts, lengths)
     order = np.argsort(words)
-    # Runs of equal words are sorted by the next word, as long as a member has more bytes.
+    # Break ties by the next word, for as long as a tied slice has more bytes.
     ordered = words[order]
     begins = np.append(True, ordered[1:] != ordered[:-1]) if len(order) else np.zeros(0, np.bool_)
     places, runs = _unsettled(begins, np.arange(len(order)), np.ones(len(order), np.bool_))
@@ -431,7 +377,7 @@ def sort_slices(heap: U8, starts: I64, lengths: I64) -> I64:
 
 
 def _unsettled(begins: Mask, places: I64, longer: Mask) -> tuple[I64, I64]:
-    """Give the members of runs of several in which one has more bytes, and their run's number."""
+    """Return the positions and run numbers of the runs of ties in which some slice has more bytes."""
     if len(begins) == 0:
         return places, places
     run = np.cumsum(begins) - 1

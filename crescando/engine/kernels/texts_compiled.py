@@ -1,7 +1,6 @@
-"""The text kernels compiled by numba: twins of `crescando.engine.kernels.texts`.
+"""The numba versions of `crescando.engine.kernels.strings`.
 
-Rules of the file: as in `crescando.engine.kernels`. What is only read
-may be read-only, as arrays that came over the wire are.
+Input arrays are declared read-only, because arrays received from the network are.
 """
 
 from __future__ import annotations
@@ -36,13 +35,13 @@ _MIX_1 = np.uint64(0xBF58_476D_1CE4_E5B9)
 _MIX_2 = np.uint64(0x94D0_49BB_1331_11EB)
 _THIRTY, _TWENTY_SEVEN, _THIRTY_ONE, _THIRTY_TWO = np.uint64(30), np.uint64(27), np.uint64(31), np.uint64(32)
 _AHEAD = 12
-"""What a text needs is on its way into the cache so many texts before its turn (measured)."""
+"""The prefetch distance in strings, chosen by measurement."""
 
 _AROUND = 16
-"""More than `_AHEAD`, and a power of two."""
+"""The size of the ring buffer in `take_slices`: a power of two above `_PREFETCH`."""
 
 _TOGETHER = 64
-"""So many texts are looked up at once: each waits three times for memory, and all of them together."""
+"""Strings looked up in lockstep, so that their three cache misses (slot, offset, bytes) overlap."""
 
 
 _LOWER = np.uint64(0xFFFF_FFFF)
@@ -53,7 +52,7 @@ _BYTES, _INTS, _WORDS = readable(types.uint8), readable(types.int64), readable(t
 
 
 def _take_signature(offsets: Any) -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.uint8[::1], types.int64[::1]))(_BYTES, readable(offsets), _INTS)
 
 
@@ -66,7 +65,7 @@ def _mix(word: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def _same(left: Any, a: Any, right: Any, b: Any, length: Any) -> Any:
-    """Say whether two runs of bytes are equal."""
+    """Return whether two byte ranges are equal."""
     done = np.int64(0)
     while done + 8 <= length:
         if load_word(left, a + done) != load_word(right, b + done):
@@ -79,7 +78,7 @@ def _same(left: Any, a: Any, right: Any, b: Any, length: Any) -> Any:
 
 @compiled(types.uint64[::1](_WORDS, types.uint64))
 def hash_words(words: U64, seed: np.uint64) -> U64:
-    """Hash words; see `texts.hash_words`."""
+    """Hash words; see `strings.hash_words`."""
     hashes = np.empty(words.size, np.uint64)
     for row in range(words.size):
         hashes[row] = _mix(_mix(words[row] ^ seed) + _GOLDEN)
@@ -88,7 +87,7 @@ def hash_words(words: U64, seed: np.uint64) -> U64:
 
 @compiled(types.uint64[::1](_BYTES, _INTS, _INTS, types.uint64))
 def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
-    """Hash slices; see `texts.hash_slices`."""
+    """Hash slices; see `strings.hash_slices`."""
     hashes = np.empty(starts.size, np.uint64)
     for row in range(starts.size):
         at, length = starts[row], lengths[row]
@@ -106,7 +105,7 @@ def hash_slices(heap: U8, starts: I64, lengths: I64, seed: np.uint64) -> U64:
 
 @compiled(types.uint64[::1](_BYTES, _INTS, _INTS))
 def fingerprint_slices(heap: U8, starts: I64, lengths: I64) -> U64:
-    """Hash slices, quickly; see `texts.fingerprint_slices`."""
+    """Hash slices cheaply; see `strings.fingerprint_slices`."""
     hashes = np.empty(starts.size, np.uint64)
     for row in range(starts.size):
         at, length = starts[row], lengths[row]
@@ -127,7 +126,7 @@ def fingerprint_slices(heap: U8, starts: I64, lengths: I64) -> U64:
 def equal_slices(
     left: U8, left_starts: I64, left_lengths: I64, right: U8, right_starts: I64, right_lengths: I64
 ) -> Mask:
-    """Give where slices are equal; see `texts.equal_slices`."""
+    """Compare slices for equality; see `strings.equal_slices`."""
     equal = np.empty(left_starts.size, np.bool_)
     for row in range(left_starts.size):
         length = left_lengths[row]
@@ -139,7 +138,7 @@ def equal_slices(
 
 @njit(cache=True, nogil=True, inline="always")
 def _copy(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
-    """Copy bytes in whole steps, also behind what is wanted, as far as both have them."""
+    """Copy bytes in steps of `WIDE`, which may write past `length` but stay inside both arrays."""
     done = np.int64(0)
     stop = min(length, min(source.size - start, target.size - to) - (WIDE - 1))
     while done < stop:
@@ -152,7 +151,7 @@ def _copy(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
 
 @compiled(types.uint8[::1](_BYTES, _INTS, _INTS))
 def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
-    """Copy slices with a byte 0 behind each; see `texts.mark_slices`."""
+    """Concatenate zero-terminated slices; see `strings.gather_terminated`."""
     total = starts.size
     for row in range(starts.size):
         total += lengths[row]
@@ -170,11 +169,11 @@ def mark_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 @compiled(types.uint8[::1](_BYTES, _INTS, _INTS))
 def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
-    """Copy slices end to end; see `texts.gather_slices`."""
+    """Concatenate slices; see `strings.gather_slices`."""
     total = 0
     for row in range(starts.size):
         total += lengths[row]
-    # Slices are copied in whole steps; what is too much is overwritten by the next one.
+    # `_copy` may write too much, which the next slice overwrites.
     copied = np.empty(total + WIDE, np.uint8)
     done = np.int64(0)
     row = 0
@@ -182,7 +181,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
         start = starts[row]
         stop = start + lengths[row]
         row += 1
-        # Slices that lie end to end are one.
+        # Merge adjacent slices into one copy.
         while row < starts.size and starts[row] == stop:
             stop += lengths[row]
             row += 1
@@ -195,7 +194,7 @@ def gather_slices(heap: U8, starts: I64, lengths: I64) -> U8:
 
 @compiled(*map(_take_signature, OFFSET_TYPES))
 def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
-    """Copy some slices of a list; see `texts.take_slices`."""
+    """Copy the strings at `indices`; see `strings.take_slices`."""
     borders = np.empty(places.size + 1, np.int64)
     total = np.int64(0)
     borders[0] = 0
@@ -205,7 +204,7 @@ def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
             total += length_of(offsets, place)
         borders[row + 1] = total
     copied = np.empty(total + WIDE, np.uint8)
-    # Where each slice begins is worked out once, some slices ahead.
+    # Each start is computed once, at prefetch time, and kept in a ring buffer.
     starts = np.zeros(_AROUND, np.int64)
     for row in range(-_AHEAD, places.size):
         ahead = row + _AHEAD
@@ -221,7 +220,7 @@ def take_slices(heap: U8, offsets: NDArray[Any], places: I64) -> tuple[U8, I64]:
 
 @njit(cache=True, nogil=True, inline="always")
 def _copy_exactly(target: Any, to: Any, source: Any, start: Any, length: Any) -> Any:
-    """Copy bytes in steps, the last of which may overlap the one before; nothing else is written."""
+    """Copy exactly `length` bytes, in steps of which the last may overlap the previous one."""
     if length >= WIDE:
         done = np.int64(0)
         last = length - WIDE
@@ -241,16 +240,15 @@ def _copy_exactly(target: Any, to: Any, source: Any, start: Any, length: Any) ->
 
 
 def _deal_signature(offsets: Any) -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.uint8[::1], types.int64[::1]))(_BYTES, readable(offsets), _INTS, _BYTES, types.int64)
 
 
 @compiled(_deal_signature(types.uint32), _deal_signature(types.int64))
 def deal_slices(heap: U8, offsets: NDArray[Any], places: I64, part: U8, n_parts: int) -> tuple[U8, I64]:
-    """Copy some slices of a list, part by part; see `texts.deal_slices`.
+    """Copy strings grouped by part; see `strings.partition_slices`.
 
-    They are read in the order given, which mostly is that in which they lie, and written
-    in as many places at once as there are parts.
+    Reads follow the input order, which is usually heap order, and each part has its own write cursor.
     """
     first = np.zeros(n_parts, np.int64)
     begin = np.zeros(n_parts, np.int64)
@@ -289,13 +287,13 @@ def _slot(hashed: Any, size: Any) -> Any:
 
 @njit(cache=True, nogil=True, inline="always")
 def _is_alike(word: Any, hashed: Any, shift: Any) -> Any:
-    """Say whether a slot has the mark of a hash."""
+    """Return whether a slot holds a hash's tag."""
     return (np.uint64(word) >> shift) == ((hashed & _LOWER) >> shift)
 
 
 @njit(cache=True, nogil=True, inline="always")
 def _alike(table: Any, hashed: Any, shift: Any, slot: Any) -> Any:
-    """Give the next slot, from one on, that has a hash's mark or is free."""
+    """Return the first slot from `slot` on that is free or holds the hash's tag."""
     while table[slot] and not _is_alike(table[slot], hashed, shift):
         slot += 1
         if slot == table.size:
@@ -330,13 +328,13 @@ def find_codes(
     starts: I64,
     lengths: I64,
 ) -> I64:
-    """Look texts up in a hash table; see `texts.find_codes`."""
+    """Look strings up in a hash table; see `strings.find_codes`."""
     found = np.empty(hashes.size, np.int64)
     size, shift = np.int64(table.size), np.uint64(bits)
     slots = np.empty(_TOGETHER, np.int64)
     for first in range(0, hashes.size, _TOGETHER):
         some = hashes[first : first + _TOGETHER]
-        # Step by step for all of them, so that waiting for memory overlaps.
+        # One step at a time for the whole group, so that cache misses overlap.
         for i in range(some.size):
             slots[i] = _slot(some[i], size)
             prefetch(table, slots[i])
@@ -365,7 +363,7 @@ def find_codes(
 
 @compiled(types.void(types.uint32[::1], types.int64, _WORDS, types.int64))
 def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
-    """Put codes into a table; see `texts.place_codes`."""
+    """Insert new codes; see `strings.insert_codes`."""
     size, shift = np.int64(table.size), np.uint64(bits)
     for row in range(hashes.size):
         if row + _AHEAD < hashes.size:
@@ -379,7 +377,7 @@ def place_codes(table: U32, bits: int, hashes: U64, first: int) -> None:
 
 
 def _intern_signature(offsets: Any) -> Any:
-    result: Any = types.Tuple  # numba has no types for it.
+    result: Any = types.Tuple  # numba has no type stubs.
     return result((types.int32[::1], types.int64, types.int64))(
         types.uint32[::1],
         types.int64,
@@ -407,7 +405,7 @@ def intern_slices(
     first: int,
     room: int,
 ) -> tuple[I32, Any, Any]:
-    """Look texts up and append the new ones; see `texts.intern_slices`."""
+    """Look strings up and append the new ones; see `strings.intern_slices`."""
     codes = np.empty(hashes.size, np.int32)
     size, shift = np.int64(table.size), np.uint64(bits)
     n_texts, stop = np.int64(first), np.int64(first + room)
@@ -444,7 +442,7 @@ def intern_slices(
 
 @compiled(types.int64[::1](types.int32[::1], types.int64))
 def renumber(codes: I32, n_texts: int) -> I64:
-    """Number the used texts without gaps; see `texts.renumber`."""
+    """Renumber codes without gaps; see `strings.compact_codes`."""
     index = np.full(n_texts, -1, np.int32)
     for row in range(codes.size):
         index[codes[row]] = 0

@@ -1,8 +1,7 @@
-"""Loads and copies of several bytes at any address, for compiled kernels.
+"""Unaligned loads, copies and prefetches for compiled kernels.
 
-Rules of the file: whoever calls sees to it that all bytes lie inside the
-arrays; a kernel that reads in words reads the last slices of a heap byte by
-byte instead. Little-endian machines only, which is all that numba compiles for.
+Only `load_bytes` checks bounds, by reading the end of an array byte by byte; callers of the others must keep
+every loaded or stored byte inside its array. A little-endian machine is assumed, as numba supports no other.
 """
 
 from __future__ import annotations
@@ -21,7 +20,7 @@ WIDE = 16
 
 
 def _load_word(context: Any, heap: Any, at: Any) -> Any:
-    """Give ``heap[at : at + 8]`` as a little-endian word."""
+    """Load ``heap[at : at + 8]`` as a little-endian word."""
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         pointer = _pointer(target, builder, signature.args[0], arguments[0], arguments[1], ir.IntType(64))
@@ -31,7 +30,7 @@ def _load_word(context: Any, heap: Any, at: Any) -> Any:
 
 
 def _copy_of(n_bytes: int) -> Any:
-    """Give what copies ``heap[at : at + n_bytes]`` to ``copied[to : to + n_bytes]``."""
+    """Return an intrinsic that copies ``heap[at : at + n_bytes]`` to ``copied[to : to + n_bytes]``."""
 
     def copy(context: Any, copied: Any, to: Any, heap: Any, at: Any) -> Any:
         def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
@@ -47,7 +46,7 @@ def _copy_of(n_bytes: int) -> Any:
 
 
 def _prefetch(context: Any, array: Any, at: Any) -> Any:
-    """Begin to load what lies at ``array[at]``, without waiting for it."""
+    """Prefetch ``array[at]`` into the cache."""
 
     def generate(target: Any, builder: Any, signature: Any, arguments: Any) -> Any:
         word = ir.IntType(32)
@@ -58,7 +57,7 @@ def _prefetch(context: Any, array: Any, at: Any) -> Any:
         function = builder.module.declare_intrinsic(
             "llvm.prefetch", [address.type], ir.FunctionType(ir.VoidType(), [address.type, word, word, word])
         )
-        # For reading, to stay in all caches, data.
+        # The arguments mean: for reading, keep in all cache levels, data cache.
         builder.call(function, [address, word(0), word(3), word(1)])
         return target.get_dummy_value()
 
