@@ -38,6 +38,7 @@ def store():
         "a IN (?, b, DATE '2024-01-31')",
         "position('a' IN ('b')) = 1",
         "a = x'00ff'",
+        "a < isnull AND b BETWEEN isnull AND 2",
         "a < TIMESTAMP '2024-01-31 10:00' AND b < TIMESTAMPTZ '2024-01-31 10:00+01:00'",
         "CAST(a AS varchar(3)) = b::bytea::character varying",
         "a::decimal = b::timestamp without time zone",

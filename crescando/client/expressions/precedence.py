@@ -43,8 +43,6 @@ class _Level:
 def grouped(text: str, tokens: Sequence[Token], *, is_statement: bool) -> list[Token]:
     """Return the tokens with parentheses around each operand of IS that contains a comparison."""
     words = [_word(tokens, at) for at in range(len(tokens))]
-    if not is_statement:
-        words = ["" if token.is_word("ilike") else word for token, word in zip(tokens, words, strict=True)]
     for at in range(1, len(words) - 1):
         if words[at] == "not" and words[at + 1] == "null" and words[at - 1] not in _CLAUSES:
             words[at] = "notnull" if ends_operand(tokens[at - 1]) else "not"
@@ -101,9 +99,11 @@ def grouped(text: str, tokens: Sequence[Token], *, is_statement: bool) -> list[T
 
 
 def _word(tokens: Sequence[Token], at: int) -> str:
-    """Return a token's keyword or operator in lower case; an empty string for a value or qualified name."""
+    """Return a token's keyword or operator in lower case; an empty string for a value or a known name."""
     token = tokens[at]
     is_name = token.kind == "word" and at > 0 and tokens[at - 1].text == "."
+    if token.is_word("isnull", "notnull", "ilike"):  # Not reserved: operators only after an operand.
+        is_name = at == 0 or not ends_operand(tokens[at - 1])
     return token.text.lower() if token.kind in ("word", "keyword", "operator") and not is_name else ""
 
 

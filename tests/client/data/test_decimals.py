@@ -221,7 +221,7 @@ def test_digits_of_a_factor_count_in_the_result() -> None:
 
 
 @pytest.mark.parametrize(
-    "text", ["cast(fare as decimal)", "cast(fare as decimal(19, 2))", "cast(fare as decimal(5,6))"]
+    "text", ["cast(fare as decimal(9, 2, 1))", "cast(fare as decimal(19, 2))", "cast(fare as decimal(5,6))"]
 )
 def test_a_decimal_type_that_cannot_be_is_refused(text: str) -> None:
     with pytest.raises(errors.PredicateError):
