@@ -115,7 +115,7 @@ class Operation(Plan):
         return type(self)(Context(self._home, parsed, catalog), self._node or parsed.tree).guard_names()
 
     def guard_names(self) -> Self:
-        """See `Plan.guard_names`."""
+        """See `SqlPlan.guard_names`."""
         # Any name that is not exactly a column's stands for an alias, or for a column in another case.
         if not self._names.issubset(self.schema.column_names):
             self._binding.is_for_one_version = True
@@ -154,7 +154,7 @@ class Binding:
             self._prepared, self._constants = Prepared(*self._written), ()
 
     def request(self, params: Any) -> Request:
-        """Return the request for exactly the template's parameters, or for `Values` that include them."""
+        """Return the request for exactly the template's parameters, or for `ParamValues` that include them."""
         if type(params) is Values:
             params = {key: params[key] for key in self.keys}
         try:

@@ -135,7 +135,7 @@ class Select(Scope):
         return self.schema.primary_key
 
     def expression(self, node: Node) -> Expr:
-        """See `Scope.expression`."""
+        """See `TableScope.expression`."""
         function = node.this if node.key == "filter" else node
         if function.key != "anonymous" or function.this not in AGGREGATES:
             return super().expression(node)

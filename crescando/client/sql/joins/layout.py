@@ -95,7 +95,7 @@ class Access(NamedTuple):
     probed: tuple[bool, ...]
     """For each link, whether the read returns the key and the client performs the join."""
     is_sorted: bool
-    """Whether the read returns the first rows in `Layout.order`."""
+    """Whether the read returns the first rows in `JoinLayout.order`."""
 
 
 class Layout:
@@ -204,7 +204,7 @@ class Layout:
         return self.groups is None and is_ordered and bool(self.query.node.args.get("limit"))
 
     def dimension_request(self, link: Link, values: Values) -> Request:
-        """Return the read of a dimension: its keys, then `Link.names`."""
+        """Return the read of a dimension: its keys, then `DimensionLink.names`."""
         key = link, link.is_large
         if key not in self._dimension_reads:
             terms = map(unnumbered, [*link.keys, *map(ColumnName, link.names)])
@@ -309,7 +309,7 @@ def count_template(conditions: Sequence[Expr]) -> Template:
 
 
 def _list_index(test: Any) -> int:
-    """Return the number of the list parameter in a bound `Link.test`."""
+    """Return the number of the list parameter in a bound `DimensionLink.test`."""
     return int(test.args[1].index) if test.op == "in" else _list_index(test.args[0])
 
 

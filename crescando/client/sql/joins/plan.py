@@ -121,7 +121,7 @@ class SharedJoin(Plan):
         return plan
 
     def values(self, params: Params | Values) -> Values:
-        """See `Plan.values`."""
+        """See `SqlPlan.values`."""
         if self._literals is not None and params:
             raise Unshared
         return super().values(self._literals or params)

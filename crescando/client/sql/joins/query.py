@@ -156,7 +156,7 @@ class JoinQuery(Select):
         self._levels.pop()
 
     def expression(self, node: Node) -> Expr:
-        """See `Scope.expression`."""
+        """See `TableScope.expression`."""
         term = self._column(node) if node.key == "column" else super().expression(node)
         self._n_clocks += isinstance(term, Call) and term.op in _CLOCK
         return term
@@ -182,7 +182,7 @@ class JoinQuery(Select):
         raise Unshared
 
     def outputs(self, items: Sequence[Node]) -> list[tuple[str, Expr]]:
-        """See `Scope.outputs`."""
+        """See `TableScope.outputs`."""
         outputs: list[tuple[str, Expr]] = []
         for item in items:
             star = item.this if item.key == "column" else item
