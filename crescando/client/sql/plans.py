@@ -154,7 +154,7 @@ class Binding:
             self._prepared, self._constants = Prepared(*self._written), ()
 
     def request(self, params: Any) -> Request:
-        """Return the request for exactly the template's parameters, or for `ParamValues` that include them."""
+        """Return the request for exactly the template's parameters, or `ParamValues` that include them."""
         if type(params) is Values:
             params = {key: params[key] for key in self.keys}
         try:
