@@ -1,5 +1,4 @@
-"""Atomic bulk loads and pinned snapshots.
+"""The client side of atomic bulk loads (`load.Load`) and pinned snapshots (`pin.Pinned`).
 
-Entry point: `load.Load` and `pin.Pinned`.
 Reading order: tickets, load, chunks, pin.
 """

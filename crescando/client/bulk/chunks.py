@@ -1,8 +1,10 @@
-"""Rows of a staged part, cut into chunks along the ring.
+"""Buffer the rows of a `StagedPart` and split them into encoded chunks by key range.
 
-Rules of the file: rows are collected until there are enough that each chunk of them can lie in one
-arc of the ring, so that every byte goes to those who are to hold it and to nobody else; rows of one
-position keep their order.
+Invariants:
+
+- A chunk lies within one key range, as far as the client knows the ring, so only that range's replicas
+  receive it. Rows are buffered to keep such chunks large.
+- Rows with the same ring position keep their order.
 """
 
 from __future__ import annotations
@@ -25,28 +27,20 @@ from crescando.schema import TableSchema
 from crescando.types import Scope
 
 ROWS_MAX = 32_768
-"""Rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
+"""Maximum rows per chunk. Storage interns strings once per chunk, so small chunks are expensive."""
 
 COLLECTED_ROWS = 2 * ROWS_MAX
-"""Rows that are collected before chunks are cut."""
+"""The buffer is flushed at this many rows, or at `BUFFER_BYTES`."""
 
 COLLECTED_BYTES = 32 << 20
 
 CHUNK_BYTES_MAX = 8 << 20
-"""A chunk of more is cut in two, unless it is one row."""
+"""A larger chunk is halved; a single larger row is an error."""
 
 
 @dataclass(frozen=True, slots=True)
 class Chunk:
-    """Rows that are staged together.
-
-    Attributes
-    ----------
-    n_rows : int
-    ranges : Scope
-        Where they lie.
-    payload : bytes
-    """
+    """Encoded rows that are staged by one request, and the ring ranges that contain them."""
 
     n_rows: int
     ranges: Scope
@@ -54,32 +48,21 @@ class Chunk:
 
 
 class Chunks:
-    """The rows of one part that are not cut yet.
-
-    Parameters
-    ----------
-    schema : TableSchema
-    columns : tuple of str
-        In the table's order; each chunk has exactly these.
-    write : str
-    """
+    """The buffered rows of one part. Every chunk has exactly `columns`, which are in table order."""
 
     def __init__(self, schema: TableSchema, columns: tuple[str, ...], write: str) -> None:
         self.schema = schema
         self._definitions = tuple(schema.column(name) for name in columns)
         self._fills = write in ("insert", "overwrite")
-        # Of which kind means nothing here: the order tells.
+        # Used only for encoding. The kind of write is in the load's log entry.
         self._shape = Shape(Kind.INSERT, schema.id, schema.version)
         self._waiting: list[tuple[Column, ...]] = []
         self._n_rows = self._n_bytes = 0
 
     def add(self, rows: object, borders: tuple[int, ...], nan_is_null: bool | None = None) -> Iterator[Chunk]:
-        """Take rows; gives the chunks that are to be staged now.
+        """Convert and buffer rows; if the buffer is full, return its chunks.
 
-        Raises
-        ------
-        UnknownColumnError, TypeMismatchError
-            If the rows do not fit.
+        `boundaries` are the ring positions at which key ranges start.
         """
         taken = take_in(self.schema, rows, fills_missing=self._fills, nan_is_null=nan_is_null)
         self._waiting.append(self._completed(taken))
@@ -90,7 +73,7 @@ class Chunks:
         return self.rest(borders)
 
     def rest(self, borders: tuple[int, ...]) -> Iterator[Chunk]:
-        """Give what is left as chunks."""
+        """Empty the buffer and yield its rows as chunks. Nothing happens until the first is requested."""
         waiting, n_rows, n_bytes = self._waiting, self._n_rows, self._n_bytes
         self.clear()
         if not n_rows:
@@ -98,7 +81,7 @@ class Chunks:
         columns = tuple(Column.join(some) for some in zip(*waiting, strict=True))
         positions = place_rows(self.schema, [each.name for each in self._definitions], columns)
         if not self.schema.partition_key:
-            # Any row may take any position. In ascending order, each chunk is a slice.
+            # Positions are random, so they can be reassigned in ascending order to make each chunk a slice.
             positions.sort()
         columns = with_positions(self.schema, columns, positions)
         order = np.argsort(positions, kind="stable")
@@ -108,7 +91,7 @@ class Chunks:
             yield from self._chunks_of(columns, positions, np.sort(part))
 
     def clear(self) -> None:
-        """Forget what waits."""
+        """Discard the buffered rows."""
         self._waiting, self._n_rows, self._n_bytes = [], 0, 0
 
     def _chunks_of(
@@ -133,7 +116,7 @@ class Chunks:
                 yield from self._chunks_of(columns, positions, half)
 
     def _completed(self, taken: Intake) -> tuple[Column, ...]:
-        """Give exactly the load's columns: NULL where an insert leaves one out."""
+        """Return exactly the load's columns, filling those that an insert omits with NULL."""
         given = dict(zip(taken.definitions, taken.columns, strict=True))
         for definition in taken.definitions:
             if definition not in self._definitions:
@@ -158,7 +141,7 @@ class Chunks:
 def _cut(
     order: NDArray[np.int64], positions: NDArray[np.uint64], borders: NDArray[np.uint64], size: int
 ) -> Iterator[NDArray[np.int64]]:
-    """Cut rows that ascend by position where arcs begin, and where there are too many."""
+    """Split row indices, sorted by ring position, at range boundaries and after every `size` rows."""
     cuts = [0, *np.searchsorted(positions, borders).tolist(), len(order)]
     for start, stop in pairwise(cuts):
         for first in range(start, stop, size):

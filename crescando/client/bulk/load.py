@@ -44,7 +44,7 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 OPEN_BYTES_MAX = 32 << 20
-"""What one worker may have on its way: above it, `write` waits."""
+"""Maximum payload in flight per `StagedPart`; beyond it, `write` blocks."""
 
 
 class Load:
@@ -121,7 +121,7 @@ class Load:
         winners, staged = self._winners(tuple(receipts))
         self._desk.check_usable()
         handle = StepsHandle(self._desk, lambda: self._commit_steps(winners, staged), self._name("commit"))
-        # The order is asked now; what follows from its answer, when somebody waits.
+        # Submit the first step now. Later steps run when the caller waits.
         handle.begin()
         return handle
 
@@ -152,7 +152,7 @@ class Load:
         error = future.exception()
         is_over = error is None or _is_gone(error)
         with self._lock:
-            # Whoever tries again orders it again.
+            # Cleared so that a retry submits the abort again.
             self._aborting = None
             self._is_over = self._is_over or is_over
         if error is not None and not is_over:
@@ -171,7 +171,7 @@ class Load:
     def renew_nowait(self) -> StepsHandle[None]:
         """Like `renew`, but return a handle."""
         self._desk.check_usable()
-        # What is committed needs no lease.
+        # A committed load has no lease.
         future = None if self.ticket.is_committed else self._desk.backend.renew_load(self.ticket.load)
 
         def steps() -> Steps[None]:
@@ -194,7 +194,7 @@ class Load:
             try:
                 self.abort()
             except (ClosedError, OperationError):
-                # Its lease ends it; what is under way already says what went wrong.
+                # Do not mask the block's own error; the lease will end the load.
                 if error is None:
                     raise
 
@@ -206,7 +206,7 @@ class Load:
         return f"the {what} of load {self.ticket.load} into table {self.ticket.table!r}"
 
     def _winners(self, receipts: Sequence[PartReceipt]) -> tuple[tuple[tuple[int, int, int, int], ...], int]:
-        """Give what the commit names, and where the last of it was staged."""
+        """Validate the receipts; return `LoadEnd.winners` and the log position of their last chunk."""
         if self.ticket.is_committed:
             return (), -1
         if not receipts:
@@ -245,6 +245,7 @@ class Load:
                 raise self._rejected
             return self._outcome
         ticket, n_staged = self.ticket, sum(n_rows for *_, n_rows in winners)
+        # To fail atomically on duplicates, first reserve the keys ("seal"), and publish only if all are free.
         if ticket.write == "insert" and ticket.rule == "fail":
             sealed = yield from self._order("seal", winners, staged)
             if sealed is None:
@@ -252,7 +253,7 @@ class Load:
             n_reserved = sum(count.affected for count in sealed.counts if count.step == LoadCount.RESERVED)
             if n_reserved != n_staged:
                 with suppress(OperationError):
-                    # If it cannot be ended now, its lease ends it.
+                    # If the abort fails, the lease will end the load.
                     yield from self._abort_steps()
                 raise _conflict(self._schema, sealed, n_staged - n_reserved)
             shown = yield from self._order("publish", (), staged)
@@ -276,7 +277,7 @@ class Load:
         winners: tuple[tuple[int, int, int, int], ...],
         staged: int,
     ) -> Steps[WriteOutcome | None]:
-        """Order a step of the end, once; None if it is a repeat."""
+        """Run one step of the commit; return None if the job has already committed this epoch."""
         while True:
             pending = self._submitted(kind, winners, staged)
             yield pending.outcome
@@ -285,12 +286,12 @@ class Load:
                 outcome: WriteOutcome = pending.result()
                 return outcome
             with self._lock:
-                # Whoever tries again orders it again; if it was done, that is a repeat.
+                # A retry submits the step again. If it did take effect, it is refused as a repeat.
                 if self._pendings.get(kind) is pending:
                     del self._pendings[kind]
             if isinstance(error, RefusedError) and error.reason == LOAD_REPEAT:
                 return None
-            # Who holds it has changed since they were asked: all are asked again.
+            # Retry if a replica has not confirmed its rows, because the replicas changed after the close.
             if not (isinstance(error, RefusedError) and error.reason.startswith(LOAD_PARTLY)):
                 with _translated():
                     raise error
@@ -301,14 +302,14 @@ class Load:
         winners: tuple[tuple[int, int, int, int], ...],
         staged: int,
     ) -> Pending:
-        """Give a step that is on its way, or done."""
+        """Submit a step unless an earlier call already has, and return its pending result."""
         ticket = self.ticket
         with self._lock:
             pending = self._pendings.get(kind)
             if pending is None:
                 self._desk.check_usable()
                 if kind != "publish":
-                    # In front of it: what becomes of that is seen by what becomes of this.
+                    # Closes staging ahead of the step, whose result also reports a failure to close.
                     self._desk.backend.close_load(ticket.load)
                 end = LoadEnd(kind, ticket.load, ticket.table_id, ticket.job, ticket.epoch, winners, staged)
                 pending = self._pendings[kind] = Pending()
@@ -339,9 +340,9 @@ class StagedPart:
         self._chunks = Chunks(schema, ticket.columns, ticket.write)
         self._cut: Iterator[Chunk] = iter(())
         self._next: Chunk | None = None
-        """What is cut and not sent: this one, then the others."""
+        """The next chunk to send; `_unsent` yields those after it."""
         self._fault = ""
-        """Why it cannot be finished any more."""
+        """Why the part can no longer be finished, or an empty string."""
         self._open: deque[tuple[int, Request, Pending]] = deque()
         self._is_refused = False
         """Whether the last call reported a chunk that was refused for lack of memory."""
@@ -368,8 +369,8 @@ class StagedPart:
         UnknownColumnError, TypeMismatchError
             If the rows do not match the load's columns. None of them is staged.
         DeadlineError, MemoryFullError
-            If earlier rows are not accepted in time, or find no room. None of these rows is staged, so
-            the call can be repeated.
+            If earlier rows are not accepted in time, or the store's memory is full. None of these rows is
+            staged, so the call can be repeated.
         RowsRejectedError
             If an earlier row violated a constraint. The part cannot be finished.
         LoadGoneError
@@ -387,7 +388,7 @@ class StagedPart:
     def finish(self, timeout_s: float | None = None) -> PartReceipt:
         """Flush buffered rows, wait until all are staged, and return the receipt.
 
-        If the call times out or finds no room, it is safe to repeat: each row is staged once.
+        If the call times out or the store's memory is full, it is safe to repeat: each row is staged once.
 
         Raises
         ------
@@ -444,18 +445,18 @@ class StagedPart:
             )
 
     def _keep_alive(self) -> None:
-        """Renew the load's lease now and then: there is progress."""
+        """Renew the load's lease if it is due. Called whenever the part makes progress."""
         if self._desk.progress.is_due(self.ticket.load, self.ticket.lease_s):
-            # What comes of it need not be waited for: if the load has ended, what is staged says so.
+            # The result is ignored: if the load has ended, the next chunk reports it.
             self._desk.backend.renew_load(self.ticket.load)
 
     def _send_all(self, timeout_s: float | None) -> None:
-        """Send all that is cut; waits while too much is on its way."""
+        """Send all unsent chunks, blocking while too much is in flight."""
         while not self._send_some():
             self._take_first(timeout_s)
 
     def _send_some(self) -> bool:
-        """Send of what is cut as much as may be on its way; says whether that was all."""
+        """Send unsent chunks without blocking, up to the in-flight limit; return whether all were sent."""
         while True:
             if self._next is None:
                 self._next = self._cut_next()
@@ -471,7 +472,7 @@ class StagedPart:
                 self._send(self._next)
 
     def _cut_next(self) -> Chunk | None:
-        # Whoever breaks this off loses rows that have been taken, and nobody can tell which.
+        # Set first, because an interrupt here loses an unknown set of accepted rows.
         self._fault = BROKEN_OFF
         try:
             chunk = next(self._cut, None)
@@ -503,7 +504,7 @@ class StagedPart:
         self._next, self._fault = None, ""
 
     def _resend_refused(self) -> None:
-        """Submit again the chunks that found no room; no replica has staged them."""
+        """Resubmit the chunks that were refused for lack of memory; no replica has staged them."""
         if not self._is_refused:
             return
         for index, (n_bytes, request, pending) in enumerate(tuple(self._open)):
@@ -514,7 +515,7 @@ class StagedPart:
         self._is_refused = False
 
     def _take_first(self, timeout_s: float | None) -> None:
-        """Wait until what was sent first is staged."""
+        """Wait until the oldest chunk in flight is staged."""
         n_bytes, _, pending = self._open[0]
         seconds = checked_timeout(timeout_s, self._desk.timeout_s)
 
@@ -539,7 +540,7 @@ class StagedPart:
 
 
 class _translated:  # noqa: N801  # Reads as a verb where it is used.
-    """Tells a load that has ended from other refusals."""
+    """Raises `LoadGoneError` in place of a refusal that says that the load has ended."""
 
     def __enter__(self) -> None:
         pass
@@ -573,15 +574,9 @@ def _outcome_of(shown: WriteOutcome) -> LoadOutcome:
 def _check(
     shown: WriteOutcome, outcome: LoadOutcome, ticket: LoadTicket, n_staged: int, schema: TableSchema
 ) -> RowsRejectedError | None:
-    """Give why some rows are not shown, if there are any.
-
-    Raises
-    ------
-    InvariantError
-        If what was shown is not what the receipts say.
-    """
+    """Check a commit's counts against the receipts; return the error for its rejected rows, if any."""
     n_rejected = sum(count.rejected for count in shown.counts)
-    # Each staged row has one fate; what an overwrite deletes was not staged.
+    # Each staged row is counted once. The rows that an overwrite deletes were not staged.
     n_shown = outcome.inserted + outcome.replaced + outcome.kept + outcome.updated + outcome.missing
     n_shown += outcome.deleted if ticket.write == "delete" else 0
     if n_shown + n_rejected != n_staged:
@@ -602,5 +597,5 @@ def _conflict(schema: TableSchema, sealed: WriteOutcome, n_conflicts: int) -> Lo
 
 
 def _writer_of(desk: Desk, attempt: int) -> int:
-    """Give a number for one attempt of one worker that no other one has, as far as chance allows."""
+    """Return a random id that distinguishes workers, even if they run the same attempt."""
     return int.from_bytes(load_digest(f"{attempt}".encode() + desk.nonce())[:8], "big") & ATTEMPT_MAX

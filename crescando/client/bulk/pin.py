@@ -1,8 +1,8 @@
-"""Pinned snapshots, readable from any session or process.
+"""Create and read pinned snapshots, which any session or process can use.
 
 A pin is ordered in the log after its session's earlier operations; the storage processes then report
-which ranges they hold. A read buffers each sub-range until it is complete, so that another replica can
-take over after a failure without missing or repeating rows.
+which ranges they hold. A part is read out of band, one sub-range (*strip*) at a time. Each is buffered
+until it is complete, so that another replica can take over without missing or repeating rows.
 """
 
 from __future__ import annotations
@@ -61,22 +61,21 @@ from crescando.types import FULL_RING, KeyRange, ProcessId
 T = TypeVar("T")
 
 LEASE_S_DEFAULT = 600.0
-"""How long a pin lasts unless it is renewed."""
 
 STANDINS_S = 1.0
-"""How long, when every range has a holder, further ones are waited for that keep silent."""
+"""Once every range has a confirmed replica, how long to wait for the remaining replicas."""
 
 OWNER_S = 10.0
-"""How long one holder is waited for before another one is asked."""
+"""How long to wait for one replica before trying another."""
 
 CLOSE_S = 1.0
-"""How long it is waited for that all holders have forgotten a pin; its lease ends it, too."""
+"""How long `close` waits for confirmations. The lease ends the pin on processes that miss the release."""
 
 PAUSE_S = 0.05
-"""Before holders are asked again that could not be reached, or have too much to do."""
+"""Pause before retrying replicas that were unreachable or busy."""
 
 TORN_BYTES = 64 << 20
-"""So much of one strip is kept until all of it has come; of a larger one rows are handed on before."""
+"""Buffer limit for one sub-range. Beyond it, rows are streamed and the read cannot change replicas."""
 
 _DROPPED = "table was dropped"
 """The start of the routers' refusal of a table id that no longer exists."""
@@ -159,7 +158,7 @@ class Pinned:
         try:
             self.close()
         except CrescandoError:
-            # Its lease ends it; what was raised inside says more.
+            # Do not mask the block's own error; the lease will end the pin.
             if error is None:
                 raise
 
@@ -170,13 +169,7 @@ class Pinned:
 
 
 def checked_lease(lease_s: float) -> float:
-    """Give the length of a lease.
-
-    Raises
-    ------
-    StatementError
-        If it is not above 0, or longer than a day.
-    """
+    """Validate the duration of a pin's lease and return it as a float."""
     if isinstance(lease_s, bool) or not isinstance(lease_s, int | float) or not 0 < lease_s <= LEASE_S_MAX:
         raise StatementError(f"lease_s must be above 0 and at most {LEASE_S_MAX:.0f}, not {lease_s!r}")
     return float(lease_s)
@@ -227,7 +220,7 @@ def _pin(desk: Desk, ids: tuple[int, ...], lease_s: float, deadline: _Deadline) 
 
 
 def _release(desk: Desk, ordered: Future[PinId]) -> None:
-    """Let everybody forget what was pinned in vain; waits for nothing."""
+    """Release a pin whose creation failed on all storage processes, without waiting."""
 
     def known(found: Future[tuple[ProcessId, ...]]) -> None:
         if not found.exception():
@@ -241,9 +234,9 @@ def _release(desk: Desk, ordered: Future[PinId]) -> None:
 def _gather(
     desk: Desk, pin_id: PinId, everybody: set[ProcessId], deadline: _Deadline
 ) -> dict[ProcessId, Holding]:
-    """Ask everybody what they hold, until every range has a holder, and a little longer for stand-ins.
+    """Ask all storage processes which ranges they hold, until every range has a replica.
 
-    Whoever is asked is added to `everybody`.
+    Further replicas get `EXTRA_REPLICAS_S` to reply. Every process that is asked is added to `contacted`.
     """
     backend = desk.backend
     holdings: dict[ProcessId, Holding] = {}
@@ -285,11 +278,12 @@ def _gather(
 
 
 def _tables_of(holdings: dict[ProcessId, Holding]) -> tuple[TableSchema, ...]:
-    """Return the pinned tables, which every process reports alike."""
+    """Return the pinned tables, which are the same in every report."""
     return next((holding.tables for holding in holdings.values()), ())
 
 
 def _storing(holdings: dict[ProcessId, Holding], table: int) -> dict[ProcessId, Holding]:
+    """Return the reports of the processes that store `table`."""
     return {process: holding for process, holding in holdings.items() if table not in holding.absent}
 
 
@@ -298,7 +292,7 @@ def _arcs_of(holdings: dict[ProcessId, Holding]) -> tuple[KeyRange, ...]:
 
 
 def _united(holdings: dict[ProcessId, Holding]) -> tuple[Any, list[PinnedArc]]:
-    """Give the one position, and every arc with its holders."""
+    """Return the pin's log position, and every key range with its replicas and size."""
     positions = {holding.position for holding in holdings.values()}
     if len(positions) != 1:
         raise InvariantError(f"a snapshot was pinned at several positions: {sorted(positions)}")
@@ -315,9 +309,6 @@ def _united(holdings: dict[ProcessId, Holding]) -> tuple[Any, list[PinnedArc]]:
     return positions.pop(), [arcs[key_range] for key_range in sorted(arcs)]
 
 
-# Reading.
-
-
 def read_pinned(
     desk: Desk,
     ticket: PinTicket,
@@ -327,7 +318,7 @@ def read_pinned(
     params: Params,
     timeout_s: float | None,
 ) -> Iterator[Answer]:
-    """Read a part piece by piece; see `Session.read_pinned`."""
+    """Read a part page by page; see `Session.read_pinned`."""
     desk.check_usable()
     seconds = checked_timeout(timeout_s, desk.timeout_s)
     if not isinstance(ticket, PinTicket) or not isinstance(part, PinnedPart):
@@ -346,7 +337,7 @@ def read_pinned(
 
 
 class _Reading:
-    """One read of one part."""
+    """One read of one part, with failover. The first of `_owners` is the replica in use."""
 
     def __init__(
         self,
@@ -366,9 +357,9 @@ class _Reading:
         self._owners = list(part.owners)
         self._faults: dict[ProcessId, str] = {}
         self._gone: set[ProcessId] = set()
-        """Owners that do not keep it any more."""
+        """Replicas that no longer hold the pin."""
         self._is_busy = False
-        """Whether the owner said last that it has too much to do for the moment."""
+        """Whether the latest reply was "busy"."""
 
     def _ask(self, strip: int, offset: int) -> Future[PinAnswer]:
         self._keep_alive()
@@ -377,15 +368,15 @@ class _Reading:
         return self._desk.backend.ask_pinned(self._owners[0], fetch)
 
     def _keep_alive(self) -> None:
-        """Renew the lease now and then, of all that is pinned: others read on when this part is read."""
+        """Renew the lease, if due, on all holders, so that parts that are still unread do not expire."""
         ticket = self._ticket
         if self._desk.progress.is_due(ticket.pin, ticket.lease_s):
             for holder in ticket.holders:
-                # What they answer is not waited for: who does not keep it is not asked for rows, or says so.
+                # Replies are ignored: a fetch reports a lost pin anyway.
                 self._desk.backend.ask_pinned(holder, Renew(ticket.pin, ticket.lease_s))
 
     def pieces(self) -> Iterator[Answer]:
-        """Give the rows, a bounded number at a time; at least one piece, be it empty."""
+        """Yield the rows in pages of bounded size, or one empty page if there are none."""
         strip, offset = 0, 0
         held: list[Answer] = []
         held_bytes, n_given, is_torn = 0, 0, False
@@ -395,7 +386,7 @@ class _Reading:
             answer = self._wait(asked, progress_s, is_torn=is_torn)
             if not isinstance(answer, Fetched):
                 if is_torn and self._is_busy and time.monotonic() < progress_s + self._timeout_s:
-                    # Nobody else can go on in the middle.
+                    # No other replica can resume in the middle of a sub-range.
                     time.sleep(PAUSE_S)
                     asked = self._ask(strip, offset)
                     continue
@@ -416,7 +407,7 @@ class _Reading:
                 )
             strip, offset = answer.strip, answer.offset
             if strip < self._part.n_strips:
-                # Its holder works on what comes next while this is used.
+                # Prefetch while the caller consumes this page.
                 asked = self._ask(strip, offset)
             held.append(Answer.of(self._ticket.position, answer.names, answer.columns))
             held_bytes += sum(map(column_bytes, answer.columns))
@@ -427,13 +418,13 @@ class _Reading:
                         n_given += 1
                         yield piece
                 held, held_bytes = [], 0
-                # However long these were looked at.
+                # Time spent in the caller does not count towards the timeout.
                 progress_s = time.monotonic()
         if not n_given:
             yield _nothing(self._ticket, self._shape)
 
     def _wait(self, asked: Future[PinAnswer], progress_s: float, *, is_torn: bool) -> Fetched | None:
-        """Give an answer; None, and why, if another owner is to be asked."""
+        """Return the fetched rows, or record the replica's fault and return None."""
         owner = self._owners[0]
         self._is_busy = False
         left_s = max(0.0, progress_s + self._timeout_s - time.monotonic())
@@ -460,7 +451,7 @@ class _Reading:
         return None
 
     def _turn(self, progress_s: float) -> None:
-        """Choose another owner, or say that there is none."""
+        """Switch to the next replica, or raise `SnapshotExpiredError` if none is left or time has run out."""
         left = [owner for owner in self._owners if owner not in self._gone]
         tried = all(owner in self._faults for owner in left)
         if not left or (tried and time.monotonic() >= progress_s + self._timeout_s):
@@ -473,17 +464,14 @@ class _Reading:
 
 
 def _nothing(ticket: PinTicket, shape: Shape) -> Answer:
-    """Give no rows, with the columns that they would have."""
+    """Return an empty answer with the read's columns."""
     outputs = shape.projections
     columns = [Column(each.term.type, np.zeros(0, PHYSICAL[each.term.type]), None) for each in outputs]
     return Answer.of(ticket.position, tuple(each.name for each in outputs), columns)
 
 
-# Waiting.
-
-
 class _Deadline:
-    """What is left of the time of one call."""
+    """The deadline shared by all waits of one call."""
 
     def __init__(self, desk: Desk, timeout_s: float | None, what: str) -> None:
         self._seconds = checked_timeout(timeout_s, desk.timeout_s)
@@ -503,7 +491,7 @@ def _result_of(future: Future[T]) -> Steps[T]:
 
 
 def _is_done(future: Future[Any], timeout_s: float) -> bool:
-    """Wait for a future; says whether it is done."""
+    """Wait up to `timeout_s` for a future; return whether it is done."""
 
     def steps() -> Steps[None]:
         yield future
@@ -529,7 +517,7 @@ def _ask_all(
     timeout_s: float | None,
     patience_s: float,
 ) -> dict[ProcessId, PinAnswer | CrescandoError]:
-    """Ask everybody the same, and give what they answer in time."""
+    """Send a command to all `processes`; return each one's response, or its error or timeout."""
     end_s = time.monotonic() + min(checked_timeout(timeout_s, desk.timeout_s), patience_s)
     desk.check_usable()
     futures = {process: desk.backend.ask_pinned(process, question) for process in processes}

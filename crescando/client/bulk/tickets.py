@@ -23,7 +23,7 @@ LoadRuleName = Literal["fail", "keep", "replace"]
 LEASE_S_MAX = 30 * 24 * 3600.0
 JOB_CHARACTERS_MAX = 200
 NUMBER_MAX = (1 << 31) - 1
-"""Of attempts, as their workers count them."""
+"""Largest attempt number that a worker may pass."""
 
 
 class LoadTicket(msgspec.Struct, frozen=True, array_like=True, tag="load-ticket/2"):
@@ -191,13 +191,7 @@ def begin_of(
     columns: Sequence[str] | None,
     lease_s: float,
 ) -> tuple[LoadBegin, tuple[str, ...]]:
-    """Check what a load is to be; gives what is ordered, and the columns that its rows give.
-
-    Raises
-    ------
-    StatementError
-        Naming the argument and the mend.
-    """
+    """Validate the arguments of `Session.begin_load`; return its log message and the load's columns."""
     if epoch != AT_COMMIT:
         _check_epoch(epoch)
     _check_job(job)
@@ -227,7 +221,7 @@ def begin_of(
 
 
 def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) -> tuple[str, ...]:
-    """Give the columns of a load's rows, in the table's order."""
+    """Validate `columns` and return them, or their default, in table order."""
     keys = set(schema.key_columns)
     if columns is None:
         return tuple(name for name in schema.column_names if write != "delete" or name in keys)
@@ -250,13 +244,7 @@ def _columns_of(schema: TableSchema, write: str, columns: Sequence[str] | None) 
 
 
 def named(ticket: LoadTicket, job: str | None, epoch: int | None) -> LoadTicket:
-    """Give the ticket of a load with the job and epoch that its driver says, if it began without.
-
-    Raises
-    ------
-    StatementError
-        If it did not.
-    """
+    """Return the ticket with `job` and `epoch` filled in. They require a load begun with ``AT_COMMIT``."""
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     if job is None and epoch is None:
@@ -286,13 +274,7 @@ def _check_epoch(epoch: object) -> None:
 
 
 def check_ticket(ticket: object, schema: TableSchema, partition: object, attempt: object) -> None:
-    """Check what `stage` is given.
-
-    Raises
-    ------
-    StatementError
-        Naming the argument and the mend.
-    """
+    """Validate the arguments of `Session.stage`."""
     if not isinstance(ticket, LoadTicket):
         raise StatementError(f"expected a ticket from load.ticket, not {type(ticket).__name__}")
     for name, value, most in (("partition", partition, PARTITION_MAX), ("attempt", attempt, NUMBER_MAX)):

@@ -1,5 +1,5 @@
 """Conversion between stored columns and Python, NumPy, Arrow, pandas and Polars.
 
-Entry point: `intake.take_in` and `answer.Answer`.
+Writes enter through `intake.convert_rows`; reads are returned as `answer.Answer`.
 Reading order: sources, inference, intake, columns, arrow, answer.
 """

@@ -18,13 +18,13 @@ from crescando.schema import DataType
 from crescando.types import Position
 
 ROWS_SHOWN = 10
-"""Rows that `repr` shows."""
+"""Number of rows in `repr`."""
 
 WIDTH_SHOWN = 24
-"""Characters of one value that `repr` shows."""
+"""Maximum characters per value in `repr`."""
 
 HTML_COLUMNS, HTML_WIDTH = 40, 80
-"""Columns, and characters of one name or value, that a notebook shows."""
+"""Maximum columns, and characters per cell, in a notebook."""
 
 
 class Answer(msgspec.Struct, frozen=True, eq=False, gc=False):

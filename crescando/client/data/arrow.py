@@ -1,6 +1,6 @@
-"""Arrow in and out: columns from Arrow arrays, and tables from columns.
+"""Conversion between Arrow arrays and columns. Arrow's null is NULL, and NaN stays NaN.
 
-pyarrow is imported inside functions, because it is slow to load. Arrow's null is NULL and NaN is NaN.
+pyarrow is imported inside functions because it is slow to load.
 """
 
 from __future__ import annotations
@@ -20,20 +20,14 @@ from crescando.errors import TypeMismatchError
 from crescando.schema import ColumnDef, DataType
 
 _SAMPLE_MIN, _SAMPLE_MAX = 1_024, 2_048
-"""So many values, one in 32, are looked at before a column of strings is given a dictionary."""
+"""Bounds on the sample (one value in 32) that decides whether to deduplicate a string column."""
 
 _ARROW_BYTES = 1 << 31
-"""Arrow's plain strings have 32-bit offsets."""
+"""Size from which strings need Arrow's large types, because the plain ones have 32-bit offsets."""
 
 
 def column_from_arrow(array: Any, definition: ColumnDef, *, nan_is_null: bool = False) -> Column:
-    """Copy an Arrow array, as `normalise_column` returns it, into a column.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column, the row and the fix.
-    """
+    """Copy an Arrow array from `normalise_column` into a column, or raise `TypeMismatchError`."""
     import pyarrow as pa
 
     kind, types, target = array.type, pa.types, definition.type
@@ -106,7 +100,7 @@ def _from_texts(array: Any, definition: ColumnDef, valid: Mask | None) -> Column
 
 
 def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
-    """Judge by a sample whether a dictionary would hardly be smaller than the values."""
+    """Estimate from a sample whether deduplication would save less than a quarter of the strings."""
     n = len(texts)
     if n <= _SAMPLE_MIN:
         return False
@@ -121,7 +115,7 @@ def _is_mostly_distinct(texts: Texts, valid: Mask) -> bool:
 
 
 def _texts_of(array: Any, binary: bool) -> Texts:
-    """Return the values of a large string or binary array; the bytes are shared, the offsets are not."""
+    """Wrap a large string or binary array, sharing its bytes and copying its offsets."""
     _, borders, data = array.buffers()
     offsets = np.frombuffer(borders, np.int64, len(array) + 1, array.offset * 8)
     heap = np.zeros(0, np.uint8) if data is None else np.frombuffer(data, np.uint8)
@@ -129,13 +123,7 @@ def _texts_of(array: Any, binary: bool) -> Texts:
 
 
 def _sound(texts: Texts, definition: ColumnDef) -> Texts:
-    """Give texts as they are, after a look at them.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column, if a string is not Unicode.
-    """
+    """Return `strings`, or raise `TypeMismatchError` if one is not valid Unicode."""
     try:
         texts.check()
     except TypeMismatchError as error:
@@ -176,7 +164,7 @@ def _array(pa: Any, column: Column) -> Any:
 
 
 def _texts(pa: Any, column: Column) -> Any:
-    """Give a column of texts as a plain Arrow array."""
+    """Return a string or bytes column as an Arrow array without a dictionary."""
     kind, wide = (
         (pa.binary(), pa.large_binary())
         if column.type is DataType.BYTES

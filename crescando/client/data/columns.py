@@ -1,9 +1,13 @@
-"""Exactly typed columns from Python lists and NumPy arrays, and what is done with columns.
+"""Build typed columns from Python lists and NumPy arrays, and select, split and concatenate their rows.
 
-Rules of the file: nothing is converted by guess. A value either has the
-column's type, or one of the few exact conversions of `crescando.client.data.constant`
-applies, or the error names column, row and mend. Invalid slots hold 0.
-NumPy's ``datetime64`` knows no zones; a ``timestamp`` column takes it as UTC.
+A string column holds int32 codes into a `StringArray`, its dictionary, which may contain duplicates.
+
+Invariants:
+
+- Only the conversions of `constant.to_stored` apply. Any other value raises a `TypeMismatchError` that
+  names the column, the row and a fix.
+- In a newly built column, NULL slots hold 0.
+- NumPy's ``datetime64`` has no time zone; a ``timestamp`` column takes it as UTC.
 """
 
 from __future__ import annotations
@@ -46,29 +50,14 @@ _EXACT_TYPES: dict[DataType, type] = {
 _NO_YEAR = "is outside the years 1 to 9999"
 
 _REPEATED = 4
-"""Dictionaries with a text for fewer than so many rows are put end to end and not united."""
+"""`concatenate` deduplicates dictionaries only if there are more than this many rows per entry."""
 
 _SAMPLE = 1_024
-"""About so many texts are looked at to see whether they repeat."""
+"""Approximate number of strings sampled to estimate how often they repeat."""
 
 
 def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_null: bool = False) -> Column:
-    """Give Python values as a column.
-
-    Parameters
-    ----------
-    values : sequence of length n
-        None, or anything `crescando.client.data.constant.normalise` takes.
-    definition : ColumnDef
-    nan_is_null : bool
-        Whether a float NaN stands for NULL.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming column and row, if a value does not fit; also for NULL in a
-        column that is not nullable.
-    """
+    """Convert Python values, of any type that `normalise` accepts, to a column."""
     kind = definition.type
     exact = _EXACT_TYPES.get(kind)
     types = set(map(type, values))
@@ -100,7 +89,7 @@ def column_from_list(values: Sequence[object], definition: ColumnDef, *, nan_is_
 
 
 def null_column(definition: ColumnDef, n: int) -> Column:
-    """Return a column of `n` NULLs; raises as `checked` does."""
+    """Return a column of `n` NULLs, or raise `TypeMismatchError` if it is not nullable."""
     values = np.zeros(n, PHYSICAL[definition.type])
     return checked(Column(definition.type, values, np.zeros(n, np.bool_) if n else None), definition)
 
@@ -155,19 +144,13 @@ def _out_of_range(definition: ColumnDef, row: int, value: object) -> TypeMismatc
 
 
 def text_column(kind: DataType, values: Sequence[Any], valid: Mask | None) -> Column:
-    """Give strings or bytes as codes into a dictionary; codes of NULL are 0.
-
-    Raises
-    ------
-    TypeMismatchError
-        If a string is not Unicode (a lone surrogate).
-    """
+    """Dictionary-encode strings or bytes; NULL gets code 0. A lone surrogate raises `TypeMismatchError`."""
     n = len(values)
     looked_at = values if n <= _SAMPLE else values[:: n // _SAMPLE]
     if valid is None and 10 * len(set(looked_at)) > 9 * len(looked_at):
-        # Texts that hardly repeat are united where they are looked up or stored.
+        # Mostly distinct: leave deduplication to the code that looks them up or stores them.
         return Column(kind, np.arange(n, dtype=np.int32), None, Texts.of(values))
-    # Dictionaries number texts at the speed of their hashes, as long as no line of ours runs for each.
+    # Built-ins only, so that no Python code runs per value.
     distinct = dict.fromkeys(values)
     distinct.pop(None, None)
     codes: dict[Any, int] = dict(zip(distinct, range(len(distinct)), strict=True))
@@ -185,25 +168,10 @@ def column_from_array(
     nan_is_null: bool = False,
     takes_whole_floats: bool = False,
 ) -> Column:
-    """Give a NumPy array as a column.
+    """Copy a one-dimensional NumPy array into a column.
 
-    Parameters
-    ----------
-    values : ndarray, shape (n,)
-        Masked arrays mark NULL by their mask. ``datetime64`` is taken as UTC.
-    definition : ColumnDef
-    valid : ndarray of bool, shape (n,), optional
-        False marks NULL.
-    nan_is_null : bool
-        Whether NaN stands for NULL; then floats that are whole fit integer
-        columns too, because that is how pandas keeps integers with gaps.
-    takes_whole_floats : bool
-        Whether whole floats fit integer columns regardless of `nan_is_null`.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming column, row and mend.
+    A row is NULL if it is masked, NaT, or False in `valid`. Whole floats fit an integer column with
+    `takes_whole_floats`, and also with `nan_is_null`, because pandas stores nullable integers as floats.
     """
     if isinstance(values, np.ma.MaskedArray) and values.dtype.names is None:
         unmasked = ~np.ma.getmaskarray(values)
@@ -237,10 +205,10 @@ def column_from_array(
 def _stored(
     values: NDArray[Any], definition: ColumnDef, valid: Mask | None, takes_whole_floats: bool
 ) -> NDArray[Any]:
-    """Give the physical values of an array; anything where not valid."""
+    """Convert an array to the column's physical type. NULL slots are undefined."""
     kind, target = values.dtype.kind, definition.type
     if kind == "b" and target is DataType.BOOL:
-        # Every branch copies: the caller may change the array while the write is on its way.
+        # Every branch copies, because the caller may change the array while the write is in flight.
         return values.copy()
     if kind in "iu" and target.is_integer:
         return _narrowed(values, definition, valid)
@@ -298,7 +266,7 @@ def _whole_numbers(values: NDArray[Any], definition: ColumnDef, valid: Mask | No
     if valid is not None:
         present[~valid] = 0
     low, high = INTEGER_RANGE[definition.type]
-    # As floats, the int64 limits round up to 2**63, which does not fit any more.
+    # As a float, the int64 maximum rounds up to 2**63, so the upper bound must be exclusive.
     outside = (present < low) | (present >= high + 1)
     _refuse_rows(outside, valid, values, definition, f"is out of range for {definition.type.value}")
     _refuse_rows(present != np.trunc(present), valid, values, definition, "is not a whole number")
@@ -351,13 +319,7 @@ def _refuse_rows(
 
 
 def checked(column: Column, definition: ColumnDef) -> Column:
-    """Give a column as it is, if its definition allows the NULL in it.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming column and row.
-    """
+    """Return `column`, or raise `TypeMismatchError` if it violates NOT NULL."""
     if not definition.nullable and column.valid is not None and not column.valid.all():
         row = int(column.valid.argmin())
         raise TypeMismatchError(f"column {definition.name!r} is not nullable; row {row} has NULL")
@@ -365,18 +327,18 @@ def checked(column: Column, definition: ColumnDef) -> Column:
 
 
 class Deal(NamedTuple):
-    """How rows are dealt out to parts.
+    """An assignment of rows to at most 256 parts, computed once and applied to each column of an insert.
 
     Attributes
     ----------
-    rows : ndarray of int64, shape (n,)
-        In the order in which they are best read.
-    part : ndarray of uint8, shape (n,)
-        The part that each goes to; there it comes after those before it.
-    order : ndarray of int64, shape (n,)
-        The rows part by part.
+    rows : ndarray of int64
+        Row indices, in the order that is cheapest to read. Each part keeps this order.
+    part : ndarray of uint8
+        The part of each entry of `rows`.
+    order : ndarray of int64
+        The same indices, grouped by part.
     stops : list of int
-        Where each part ends in `order`.
+        The end of each part in `order`.
     """
 
     rows: I64
@@ -386,31 +348,31 @@ class Deal(NamedTuple):
 
     @staticmethod
     def of(rows: I64, part: NDArray[np.uint8], n_parts: int) -> Deal:
-        """Deal out rows to parts with these numbers."""
-        # Sorting small numbers is counting them.
+        """Assign ``rows[i]`` to ``part[i]``."""
+        # A stable sort of uint8 is a radix sort, which takes linear time.
         order = rows if n_parts == 1 else rows[np.argsort(part, kind="stable")]
         return Deal(rows, part, order, np.cumsum(np.bincount(part, minlength=n_parts)).tolist())
 
     @staticmethod
     def some(part_of: NDArray[Any], first: int, n_parts: int) -> Deal:
-        """Deal out the rows of the parts ``first : first + n_parts`` of many, as far as there are so many."""
+        """Select up to `n_parts` parts, starting at `first`, given the part number of every row."""
         n_parts = min(n_parts, int(part_of.max()) + 1 - first)
         rows = ((part_of >= first) & (part_of < first + n_parts)).nonzero()[0]
         return Deal.of(rows, (part_of[rows] - first).astype(np.uint8), n_parts)
 
     def parts(self) -> Iterator[I64]:
-        """Give the rows of each part."""
+        """Yield the row indices of each part."""
         for start, stop in pairwise([0, *self.stops]):
             yield self.order[start:stop]
 
 
 def take(column: Column, rows: I64) -> Column:
-    """Give some rows of a column, a large dictionary cut down to what they use."""
+    """Return the given rows of a column, dropping the unused entries of a large dictionary."""
     return deal(column, Deal.of(rows, np.zeros(len(rows), np.uint8), 1))[0]
 
 
 def deal(column: Column, dealt: Deal) -> list[Column]:
-    """Give several parts of a column's rows, each as `take` does."""
+    """Return one column per part, each as `take` would."""
     kind, texts, order, stops = column.type, column.texts, dealt.order, dealt.stops
     valid = None if column.valid is None else _rows_of(column.valid, order)
     starts = [0, *stops[:-1]]
@@ -440,13 +402,13 @@ def deal(column: Column, dealt: Deal) -> list[Column]:
 
 def _rows_of(array: NDArray[Any], rows: I64) -> NDArray[Any]:
     taken = np.empty(len(rows), array.dtype)
-    # With its place given and nothing to check, it is done in half the time.
+    # With `out` and without bounds checks, this takes half the time.
     np.take(array, rows, out=taken, mode="clip")
     return taken
 
 
 def _cut_down(codes: NDArray[Any], texts: Texts) -> tuple[NDArray[Any], Texts]:
-    """Give codes with the texts that they use; a small list is left as it is."""
+    """Drop unused dictionary entries and renumber the codes, unless the dictionary is already small."""
     if 4 * len(texts) <= len(codes) and len(texts.heap) <= 2 * len(codes):
         return codes, texts
     used, numbers = kernels.selected(number_codes)(np.ascontiguousarray(codes, np.int32), len(texts))
@@ -454,21 +416,20 @@ def _cut_down(codes: NDArray[Any], texts: Texts) -> tuple[NDArray[Any], Texts]:
 
 
 def _hardly_repeats(column: Column, codes: NDArray[Any]) -> bool:
-    """Judge whether looking for equal texts among some rows would save nothing worth the time."""
+    """Estimate whether copying one string per row is cheaper than compacting the dictionary for `codes`."""
     texts = column.texts
     if 2 * len(texts) <= len(column.values) or len(texts) <= 2 * len(codes):
         return False
     some = codes[:: max(len(codes) // _SAMPLE, 1)].astype(np.int64)
     n_bytes = int((texts.offsets[some + 1].astype(np.int64) - texts.offsets[some]).sum())
-    # A long text that most rows have is sent once.
+    # Exception: a long string that most rows share should be sent only once.
     return n_bytes * len(texts) <= 4 * len(texts.heap) * len(some)
 
 
 def unite(columns: Sequence[Column]) -> Column:
-    """Give the rows of several columns of one type, in order.
+    """Concatenate columns of one type.
 
-    Their dictionaries are united if rows repeat their texts; otherwise it would take longer than all
-    the rest, and they are put end to end.
+    Dictionaries are deduplicated only if strings repeat often; otherwise that would dominate the cost.
     """
     if len(columns) == 1:
         return columns[0]
@@ -489,7 +450,7 @@ def unite(columns: Sequence[Column]) -> Column:
         texts = pool.texts
     translated = []
     for column, start in zip(columns, np.cumsum([0, *lengths[:-1]]).tolist(), strict=True):
-        # Codes where not valid are undefined and may lie outside the dictionary.
+        # The codes of NULL rows are undefined and may lie outside the dictionary.
         inside = column.values if column.valid is None else np.where(column.valid, column.values, 0)
         some = table[start : start + len(column.texts)]
         translated.append(some[inside] if len(some) else np.zeros(len(column), np.int32))

@@ -1,10 +1,11 @@
-"""Python values as constants: which are accepted, and their physical form.
+"""Normalise Python values to constants, and convert those to the physical values of a column type.
 
-Rules of the file: one rule for every operator, assignment and inserted value,
-so that no two spellings of a statement can disagree (a date given as text is
-converted or refused, never compared as text). Nothing here knows expressions.
-Instants are UTC. A naive datetime is a ``timestamp_ntz`` and is never stored as
-an instant, or the reverse: guessing a zone would shift values silently.
+Invariants:
+
+- Operators, assignments and inserts share these rules, so equivalent statements cannot disagree. For
+  example, a date written as a string is converted or rejected, never compared as a string.
+- A ``timestamp`` is in UTC and a naive datetime is a ``timestamp_ntz``. Neither is stored as the other,
+  because guessing a time zone would silently shift values.
 """
 
 from __future__ import annotations
@@ -26,18 +27,18 @@ from crescando.errors import TypeMismatchError
 from crescando.schema import DIGITS_MAX, DataType
 
 Constant = None | bool | int | float | decimal.Decimal | str | bytes | dt.date | dt.datetime
-"""What a literal or bound parameter may be, once normalised."""
+"""The types of a literal or bound parameter after `normalise`."""
 
 DIGITS_READ_MAX = 1_000
-"""A Decimal with more digits, or that many zeros, is refused before anything is computed with it."""
+"""Limit on a Decimal's digits and exponent, checked before any arithmetic on it."""
 
 INT64_MIN, INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 INTEGER_BITS_MAX = 4_096
-"""Larger integers are refused: Python itself will not write much larger ones out."""
+"""Limit on an integer's size; Python refuses to format much larger ones."""
 
 _WIDE = decimal.Context(prec=2 * DIGITS_READ_MAX)
-"""Holds every Decimal that is read, and every number of a text, whose length is bounded too."""
+"""Precise enough for every accepted Decimal and every SQL literal, whose length is also limited."""
 
 
 _EPOCH_DAY = dt.date(1970, 1, 1).toordinal()
@@ -69,7 +70,7 @@ _TIMESTAMP = re.compile(
 
 
 class Numeral(float):
-    """A number with a point as a text of SQL has it: exact beside decimals, a float elsewhere."""
+    """An SQL literal with a decimal point: exact if used with a decimal, and otherwise a float."""
 
     __slots__ = ("exact",)
 
@@ -84,7 +85,7 @@ class Numeral(float):
         return Numeral(self.exact.copy_negate())
 
     def beside(self, near: DataType | None) -> decimal.Decimal | float:
-        """Give what it is beside a term of some type."""
+        """Return the value to use with an operand of the given type."""
         return self.exact if near is not None and near.is_decimal else float(self)
 
 
@@ -122,13 +123,7 @@ def adapt(value: Constant, kind: DataType | None) -> Constant:
 
 
 def normalise(value: object) -> Constant:
-    """Give a Python or NumPy scalar as one of the types of `Constant`.
-
-    Raises
-    ------
-    TypeMismatchError
-        If no column type takes such a value. The message names the substitute.
-    """
+    """Convert a Python or NumPy scalar to a `Constant`, or raise `TypeMismatchError` with a hint."""
     if type(value) is int and value.bit_length() > INTEGER_BITS_MAX:
         raise TypeMismatchError(f"an integer of {value.bit_length()} bits is too large for any column type")
     if value is None or type(value) in (int, str, bool, float):
@@ -175,12 +170,12 @@ def _finite(value: decimal.Decimal) -> decimal.Decimal:
         raise TypeMismatchError(f"{value!r} is not a finite decimal; use float({str(value)!r})")
     if abs(value.adjusted()) > DIGITS_READ_MAX or len(value.as_tuple().digits) > DIGITS_READ_MAX:
         raise TypeMismatchError("a Decimal with thousands of digits does not fit any column type")
-    # Rebuilt, so that a subclass with rules of its own goes no further.
+    # Converted to the base class, since a subclass may override arithmetic.
     return decimal.Decimal(value)
 
 
 def units_of(value: int | float | decimal.Decimal, scale: int) -> int | None:
-    """Give a number in units of ``10**-scale``, or None if these are not whole or have over 18 digits."""
+    """Return ``value * 10**scale``, or None unless that is an integer of at most 18 digits."""
     if isinstance(value, Numeral):
         value = value.exact
     if isinstance(value, float):
@@ -198,7 +193,7 @@ def units_of(value: int | float | decimal.Decimal, scale: int) -> int | None:
 
 
 def scale_of(value: decimal.Decimal) -> int:
-    """Give the digits after the point that a Decimal is written with."""
+    """Return the number of digits after the point, including trailing zeros."""
     exponent = value.as_tuple().exponent
     assert isinstance(exponent, int)
     return max(-exponent, 0)
@@ -265,7 +260,7 @@ def _datetime(value: dt.datetime) -> dt.datetime | None:
         raise TypeMismatchError(f"the year {value.year} is out of range; years 1 to 9999 are supported")
     if getattr(value, "nanosecond", 0):
         raise TypeMismatchError(f"{value} is finer than a microsecond; round it with .floor('us')")
-    # Rebuilt, so that a subclass with rules of its own (pandas has one) goes no further.
+    # Converted to the base class, since a subclass such as pandas' Timestamp may override arithmetic.
     return dt.datetime.combine(
         dt.date(value.year, value.month, value.day),
         value.time().replace(fold=value.fold),
@@ -274,12 +269,9 @@ def _datetime(value: dt.datetime) -> dt.datetime | None:
 
 
 def type_of(value: Constant) -> DataType | None:
-    """Give the type a constant has by itself; None for NULL.
+    """Return a constant's own type, or None for NULL.
 
-    Raises
-    ------
-    TypeMismatchError
-        If an integer does not fit int64, or a Decimal 18 digits: the widest types there are.
+    Raises `TypeMismatchError` for an integer beyond int64 or a Decimal of more than 18 digits.
     """
     match value:
         case None:
@@ -310,7 +302,7 @@ def type_of(value: Constant) -> DataType | None:
 
 
 def physical(value: Constant) -> Scalar:
-    """Give the form in which a constant travels: days, microseconds, units, or itself."""
+    """Return the engine's representation: days or microseconds since 1970, unscaled digits, or the value."""
     if isinstance(value, Numeral):
         return float(value)
     if isinstance(value, decimal.Decimal):
@@ -336,28 +328,19 @@ def _refuse_surrogates(value: str) -> None:
 
 
 def parse_date(text: str) -> dt.date:
-    """Read ``YYYY-MM-DD``, strictly.
-
-    Raises
-    ------
-    TypeMismatchError
-        If `text` is anything else.
-    """
+    """Parse exactly ``YYYY-MM-DD``, or raise `TypeMismatchError`."""
     if _DATE.fullmatch(text):
         try:
             return dt.date.fromisoformat(text)
         except ValueError:
-            pass  # A day that does not exist is told below, like any other malformed text.
+            pass  # Reported below.
     raise TypeMismatchError(f"the string {text!r} is not a date; write YYYY-MM-DD or pass a datetime.date")
 
 
 def parse_datetime(text: str) -> dt.datetime:
-    """Parse an ISO 8601 date with optional time and zone; the result is naive without a zone.
+    """Parse an ISO 8601 date with optional time and zone, or raise `TypeMismatchError`.
 
-    Raises
-    ------
-    TypeMismatchError
-        If `text` is anything else.
+    The result is in UTC if the string has a zone, and otherwise naive.
     """
     found = _TIMESTAMP.fullmatch(text)
     if found:
@@ -373,13 +356,7 @@ def parse_datetime(text: str) -> dt.datetime:
 
 
 def parse_timestamp(text: str, kind: DataType = DataType.TIMESTAMP) -> dt.datetime:
-    """Parse a value of a timestamp type: with a zone for ``timestamp``, without for ``timestamp_ntz``.
-
-    Raises
-    ------
-    TypeMismatchError
-        If `text` is anything else.
-    """
+    """Like `parse_datetime`, but require a zone for ``timestamp`` and forbid one for ``timestamp_ntz``."""
     moment = parse_datetime(text)
     if type_of(moment) is kind:
         return moment
@@ -389,17 +366,11 @@ def parse_timestamp(text: str, kind: DataType = DataType.TIMESTAMP) -> dt.dateti
 
 
 def fit(value: Constant, kind: DataType) -> Scalar:
-    """Give the physical value of a constant stored in a column of type `kind`.
+    """Return the physical value that a column of type `kind` stores for a constant.
 
-    Integers fit wider types and, if nothing is lost, floats and decimals;
-    Decimals fit every number type that loses nothing; floats fit decimals that
-    hold them `as_written`; strings become dates or timestamps;
-    nothing else is converted.
-
-    Raises
-    ------
-    TypeMismatchError
-        If the value is of another type or out of range.
+    Integers and Decimals fit any numeric type that holds them exactly, and floats fit decimals that hold
+    them `as_written`. A float32 column rounds whatever fits float64, except integers. Strings are parsed as
+    dates or timestamps. Any other conversion, or a value out of range, raises `TypeMismatchError`.
     """
     if value is None:
         return None
@@ -448,7 +419,7 @@ def _fit_decimal(value: int | decimal.Decimal, kind: DataType) -> int:
 
 
 def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
-    """Give a Decimal as an int or float, exactly."""
+    """Convert a Decimal to an int or float exactly, or raise `TypeMismatchError`."""
     if kind.is_integer and value == value.to_integral_value():
         return int(value)
     if kind.is_float and float(value) == value:
@@ -460,13 +431,7 @@ def _plain_number(value: decimal.Decimal, kind: DataType) -> int | float:
 
 
 def whole_as_float(value: int, kind: DataType) -> float:
-    """Give an integer as a float of type `kind`, exactly.
-
-    Raises
-    ------
-    TypeMismatchError
-        If it has no exact form there.
-    """
+    """Convert an integer to a float of type `kind` exactly, or raise `TypeMismatchError`."""
     try:
         wide = float(value)
     except OverflowError:
@@ -481,7 +446,7 @@ def whole_as_float(value: int, kind: DataType) -> float:
 
 
 def describe(value: Constant) -> str:
-    """Name a constant's type for a message."""
+    """Return the name of a constant's type for an error message."""
     if isinstance(value, dt.datetime):
         return "a naive datetime" if value.tzinfo is None else "timestamp"
     return "NULL" if value is None else _NAMES[type(value)]

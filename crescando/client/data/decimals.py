@@ -1,8 +1,7 @@
-"""Columns of decimals: from integers and Arrow, and to Arrow.
+"""Conversion of decimal columns from integers, and from and to Arrow.
 
-Rules of the file: a column of decimals holds units of its scale. What has more
-digits than the column is refused with its row, never rounded; whoever wants
-rounding says so (``Decimal.quantize``, or a cast in Arrow).
+A decimal is stored as an integer in *units* of ``10**-scale``. A value with more digits than its column
+is never rounded; it raises a `TypeMismatchError` that names the row.
 """
 
 from __future__ import annotations
@@ -23,13 +22,7 @@ Mask = NDArray[np.bool_]
 
 
 def rescaled(units: NDArray[Any], scale: int, definition: ColumnDef, valid: Mask | None) -> NDArray[Any]:
-    """Give numbers of some scale in the units of a decimal column; anything where not valid.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming column and row, if a number has more digits than the column.
-    """
+    """Convert `units` from `scale` to the column's scale. NULL slots are undefined."""
     kind = definition.type
     if units.dtype == np.uint64:
         _refuse(units > np.uint64(np.iinfo(np.int64).max), valid, units, scale, definition)
@@ -55,15 +48,10 @@ def _refuse(faulty: Mask, valid: Mask | None, units: NDArray[Any], scale: int, d
 
 
 def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | None) -> NDArray[Any] | None:
-    """Return Arrow decimals of any width in the units of a decimal column; 0 where not valid.
+    """Return Arrow decimals of any width in the column's units, with 0 for NULL.
 
-    Returns None if Arrow cannot rescale them exactly. Arrow does not report the row, so the caller
-    then converts them one by one.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming column and row, if a number has more digits than the column.
+    Return None if Arrow cannot rescale them exactly. Arrow does not report the row, so the caller then
+    converts them one by one.
     """
     scale = definition.type.scale
     if not 0 <= array.type.scale <= 38:
@@ -79,7 +67,7 @@ def units_from_arrow(pa: Any, array: Any, definition: ColumnDef, valid: Mask | N
 
 
 def arrow_decimals(pa: Any, column: Column) -> Any:
-    """Give a column as an Arrow array of decimal128 with its precision and scale."""
+    """Return a column as an Arrow decimal128 array of the same precision and scale."""
     units = column.values.astype(np.int64)
     halves = np.stack([units, units >> np.int64(63)], axis=1)
     kind = pa.decimal128(column.type.precision, column.type.scale)

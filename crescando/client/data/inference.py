@@ -43,7 +43,7 @@ _PYTHON: dict[type, DataType | None] = {
 }
 
 WIDE_SCALE = 9
-"""Largest default scale of a decimal narrowed to 18 digits, so that later values have room to grow."""
+"""Largest default scale of a decimal reduced to 18 digits, so that later values have room to grow."""
 
 
 def schema_from(
@@ -101,13 +101,7 @@ def schema_from(
 
 
 def infer_type(name: str, values: Any) -> DataType:
-    """Give the type of a column's values, in any of the forms that rows come in.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column and what to do.
-    """
+    """Infer the type of a column in any supported container, or raise `TypeMismatchError`."""
     values = normalise_column(name, values)
     if isinstance(values, list):
         return _from_objects(name, values)
@@ -189,7 +183,7 @@ def _from_objects(name: str, values: list[Any]) -> DataType:
 
 
 def _narrowed_decimal(name: str, numbers: Sequence[Decimal], scale: int) -> DataType:
-    """Return a decimal of 18 digits that holds numbers declared with more."""
+    """Return an 18-digit decimal type that holds `numbers`, whose declared precision is larger."""
     whole = _whole_digits(numbers)
     fraction = max((len(f"{number:f}".partition(".")[2].rstrip("0")) for number in numbers), default=0)
     if whole + fraction > DIGITS_MAX:

@@ -1,4 +1,4 @@
-"""User data as typed columns of a table: the entry point of inserts, upserts and bulk loads.
+"""Convert user data to a table's typed columns, for inserts, upserts and bulk loads.
 
 The columns never share memory with the input, so the caller may change it once the call returns.
 ``docs/guides/dataframes.md`` lists the accepted inputs, the conversions and the NULL rules.
@@ -23,15 +23,7 @@ _ITERTUPLES = "if the rows come from itertuples(), call it with index=False, nam
 
 @dataclass(frozen=True, slots=True)
 class Intake:
-    """Typed rows, ready to insert.
-
-    Attributes
-    ----------
-    n_rows : int
-    definitions : tuple of ColumnDef
-        The columns that values are given for.
-    columns : tuple of Column, each of length `n_rows`
-    """
+    """Rows ready to insert: the definition and the values of each supplied column, in table order."""
 
     n_rows: int
     definitions: tuple[ColumnDef, ...]
@@ -41,19 +33,14 @@ class Intake:
 def take_in(
     schema: TableSchema, rows: object, *, fills_missing: bool = True, nan_is_null: bool | None = None
 ) -> Intake:
-    """Give rows as typed columns of a table.
+    """Convert any container that `split_columns` accepts to typed columns of a table.
 
     Parameters
     ----------
-    schema : TableSchema
-        With catalog ids.
-    rows : object
-        Any container that `split_columns` accepts.
     fills_missing : bool
-        Whether columns that are not given become NULL (insert), so that those
-        that are not nullable must be given, and dict rows may differ in their
-        keys; otherwise (upsert) only keys are required and all rows name the
-        same columns, since a column not named keeps its value.
+        True for an insert: omitted columns become NULL, so all NOT NULL columns are required and dict rows
+        may differ in their keys. False for an upsert: omitted columns keep their values, so only key columns
+        are required and all rows must name the same columns.
     nan_is_null : bool, optional
         True makes every NaN NULL. By default only pandas' NaN is, except in a NOT NULL float
         column. False keeps the NaN of a float array in every float column.
@@ -61,10 +48,9 @@ def take_in(
     Raises
     ------
     UnknownColumnError
-        For a column the table does not have, with the nearest name.
+        If the table lacks a supplied column.
     TypeMismatchError
-        For a value that does not fit, a missing column, columns of different
-        lengths, or an object that is none of the forms; naming column and row.
+        For an unsuitable container or value, a missing column, or columns of unequal length.
     """
     raw = split_columns(rows, schema, fills_missing=fills_missing)
     names = schema.column_names

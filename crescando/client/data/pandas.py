@@ -13,11 +13,11 @@ from crescando.schema import DataType
 
 
 def frame(names: Sequence[str], columns: Sequence[Column]) -> Any:
-    """Give columns as a DataFrame; see `Answer.to_pandas` for the dtypes."""
+    """Return columns as a DataFrame; see `Answer.to_pandas` for the dtypes."""
     import pandas as pd
 
     series = [pd.Series(_array(pd, column), copy=False) for column in columns]
-    # Built by place and named afterwards.
+    # Named afterwards, because names can repeat.
     built = pd.concat(series, axis=1) if series else pd.DataFrame()
     built.columns = pd.Index(list(names))
     return built
@@ -28,7 +28,7 @@ def _array(pd: Any, column: Column) -> Any:
     missing = ~column.valid if column.valid is not None and has_null else None
     if column.type is DataType.STRING:
         texts, kind = np.array(column.to_list(), object), pd.api.types.pandas_dtype("str")
-        # Before version 3 that is NumPy's, which would make a text of None.
+        # Before pandas 3, "str" is NumPy's dtype, which would turn None into a string.
         return texts if isinstance(kind, np.dtype) else pd.array(texts, dtype=kind)
     if column.type.is_decimal or column.type is DataType.BYTES:
         return np.array(python_values(column), object)

@@ -27,18 +27,8 @@ def split_columns(
 ) -> Mapping[str, Any]:
     """Return the columns of `rows` by name. A stream or iterator is read to its end.
 
-    Parameters
-    ----------
-    rows : object
-    schema : TableSchema, optional
-        The target table, which names the fields of plain tuples.
-    fills_missing : bool
-        Whether a row may omit a column that other rows have.
-
-    Raises
-    ------
-    TypeMismatchError
-        If `rows` is not a supported container, or its column names are invalid.
+    `schema` names the fields of plain tuples. With `fills_missing`, a row may omit a column that other rows
+    have. An unsupported container or an invalid column name raises `TypeMismatchError`.
     """
     if isinstance(rows, Mapping):
         return _split_mapping(rows)
@@ -78,13 +68,7 @@ def split_columns(
 
 
 def sample_columns(rows: Any) -> Mapping[str, Any]:
-    """Return the columns of `rows` without consuming it; those of a stream or Spark frame are empty.
-
-    Raises
-    ------
-    TypeMismatchError
-        As `split_columns`, and for an iterator without a schema.
-    """
+    """Like `split_columns`, without consuming `rows`: the columns of a stream or Spark frame are empty."""
     if _is_from(rows, "pyspark", "DataFrame"):
         rows = rows.limit(0).toArrow()
     elif hasattr(rows, "__arrow_c_stream__") and not isinstance(rows, Sized):
@@ -109,11 +93,6 @@ def normalise_column(name: str, values: Any, *, keeps_nan: bool = False) -> Any:
 
     The result may share memory with `values`. pandas' missing values become NULL, except that
     `keeps_nan` preserves NaN in its plain float dtypes.
-
-    Raises
-    ------
-    TypeMismatchError
-        Naming the column, if it cannot be read.
     """
     if isinstance(values, list):
         return values

@@ -1,5 +1,5 @@
-"""Change feeds: subscriptions to the rows that match a predicate.
+"""Change feeds: subscriptions to the rows that match a predicate. See ``docs/internals/feeds.md``.
 
-Entry point: `feed.Feed`.
-Reading order: feed, subscription, tap, matching.
+The application reads a `Feed`, whose `Subscription` buffers unread changes. One `Tap` per session and
+table fetches the changes, and `matching` selects those of each subscription.
 """

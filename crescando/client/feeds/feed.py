@@ -1,4 +1,4 @@
-"""A change feed, as applications see it."""
+"""The public interface of a change feed. It consumes the batches that a `Tap` queues in a `Subscription`."""
 
 from __future__ import annotations
 
@@ -155,7 +155,7 @@ class Feed:
         self.close()
 
     def __del__(self) -> None:
-        # A finalizer must take no lock; the tap notices within a round.
+        # A finalizer must not take locks. The tap sees the flag in its next full round.
         if hasattr(self, "_own"):
             self._own.is_closed = True
 

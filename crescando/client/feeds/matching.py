@@ -1,4 +1,9 @@
-"""Distributes a table's changes to subscriptions, matching those of one predicate shape together."""
+"""Match a table's change events against the predicates of its subscriptions, for `Tap`.
+
+An event holds a row before and after a write. If the new row matches, the subscription receives an
+upsert; if only the old one does, a removal. Subscriptions that differ only in their parameters are
+evaluated together, on arrays of (subscription, event) pairs.
+"""
 
 from __future__ import annotations
 
@@ -23,16 +28,16 @@ from crescando.protocol.requests import Block, Piece
 from crescando.schema import TableSchema
 
 PAIRS_MAX = 1 << 20
-"""Pairs of subscription and event that are evaluated at once."""
+"""Maximum number of (subscription, event) pairs evaluated at once."""
 
 _Pairs = tuple[I64, I64]
-"""Indices of subscriptions and of events."""
+"""Parallel arrays of subscription indices and event indices."""
 
 _NONE: I64 = np.zeros(0, np.int64)
 
 
 class _Image:
-    """The rows before or after some events, for the evaluator."""
+    """The old or the new rows of a set of events, as input for the expression evaluator."""
 
     def __init__(self, events: Events, side: int, schema: TableSchema) -> None:
         self.n_rows, self.exists = len(events), events.has(side)
@@ -46,7 +51,7 @@ class _Image:
 
 
 class Changes:
-    """The events of one cut."""
+    """The events returned by one cut, with the cut's log position and the tap's current lease."""
 
     def __init__(self, events: Events, schema: TableSchema, position: int, lease: bytes) -> None:
         self.events, self.schema, self.position, self.lease = events, schema, position, lease
@@ -55,12 +60,15 @@ class Changes:
 
     @cached_property
     def rows(self) -> I64:
-        """A number for each event's primary key."""
+        """An id per event, equal for events with the same primary key."""
         return self.events.row_numbers(self.schema)
 
 
 class Group:
-    """Subscriptions with the same predicate shape and delivery, indexed by an equality if it has one."""
+    """Subscriptions with the same predicate shape and delivery mode.
+
+    If the predicate has a suitable ``=`` or ``IN`` condition, a hash index maps its values to the members.
+    """
 
     def __init__(self, members: Sequence[Subscription]) -> None:
         self.members = members
@@ -83,12 +91,13 @@ class Group:
     def match(
         self, changes: Changes, since: I64
     ) -> tuple[list[tuple[Subscription, Delta]], list[Subscription]]:
-        """Return each member's changes after its position in `since`, and those that need a snapshot."""
+        """Return each member's changes after its position in `since`, and the members to resynchronise."""
         events, is_keyed = changes.events, bool(changes.schema.primary_key)
         upserts, failed = self._matching(changes.after, events, since)
         removed, _ = self._matching(changes.before, events, since)
         lost = set(failed.tolist())
-        # After purging, an event's earlier image says nothing about the row that a lagging member holds.
+        # A member that missed a purged event holds an older row than the event's old row. It gets a removal
+        # whether or not that row matches, or a snapshot if it needs every write or the pairs are too many.
         lagging, unsure = (since < events.purged.max()).nonzero()[0], (events.purged >= 0).nonzero()[0]
         if self._is_by_write or (self._where is not None and len(lagging) * len(unsure) > PAIRS_MAX):
             lost.update(lagging.tolist())
@@ -99,6 +108,7 @@ class Group:
         who, what = np.append(removed[0], upserts[0]), np.append(removed[1], upserts[1])
         is_upsert = np.arange(len(who)) >= len(removed[0])
         order = np.lexsort((is_upsert, what, events.position[what], who))
+        # Keep only the last change per member and key, or per member, key and write.
         if is_keyed and len(order):
             order = order[::-1]
             identity = [who[order], changes.rows[what[order]]]
@@ -112,7 +122,7 @@ class Group:
         ]
 
     def _matching(self, image: _Image, events: Events, since: I64) -> tuple[_Pairs, I64]:
-        """Return the pairs whose predicate holds in an image, and the members whose predicate fails."""
+        """Return the matching pairs after `since`, and the members whose predicate raises an error."""
         found, failed = [(_NONE, _NONE)], [_NONE]
         for who, what in self._candidates(image):
             is_new = events.position[what] > since[who]
@@ -143,7 +153,7 @@ class Group:
     def _deltas(
         self, changes: Changes, upserts: _Pairs, removed: _Pairs, members: list[int]
     ) -> Iterator[tuple[int, Delta]]:
-        """Yield each member's slices of two shared blocks."""
+        """Yield each member's delta, as slices of one shared block of upserts and one of removals."""
         schema, sides = changes.schema, []
         for names, image, (who, what) in (
             (schema.column_names, changes.after, upserts),

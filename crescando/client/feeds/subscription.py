@@ -1,4 +1,4 @@
-"""One subscription's position and unread batches. The tap produces them; the application consumes them."""
+"""The log position and unread batches of one subscription. Its `Tap` produces them; its `Feed` reads them."""
 
 from __future__ import annotations
 
@@ -25,10 +25,10 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import Position
 
 BUFFER_BYTES = 64 << 20
-"""Unread changes of one subscription, after purging, above which it starts over with a snapshot."""
+"""If the unread changes exceed this even after merging, they are dropped and a new snapshot follows."""
 
 MERGE_AT = 16
-"""Unread batches that are kept apart before obsolete changes are purged."""
+"""Number of unread deltas above which they are merged by key."""
 
 _DELTA_BYTES = 1024
 
@@ -59,7 +59,10 @@ class ChangeBatch(msgspec.Struct, frozen=True, gc=False):
 
 
 class Delta(msgspec.Struct, frozen=True, gc=False):
-    """Changes up to a position. If they are delivered write by write, `at` has each row's position."""
+    """A subscription's changes up to `position`.
+
+    `positions` is set for per-write delivery, and holds the log position of each upsert and each removal.
+    """
 
     position: int
     lease: bytes
@@ -71,16 +74,18 @@ class Delta(msgspec.Struct, frozen=True, gc=False):
 
 @dataclass(eq=False, slots=True)
 class Subscription:
-    """What a feed and its tap share, guarded by `lock`.
+    """The state that a feed and its tap share, guarded by `lock`.
 
     Attributes
     ----------
     bind : callable
-        Returns the read of the snapshot for a schema.
-    position, lease
-        The changes up to here are queued. Without a lease, a snapshot is needed.
-    is_wanted : bool
-        Whether the application is ready for a snapshot.
+        Returns the snapshot read, `request`, for a given schema.
+    position : int
+        The log position up to which changes have been queued.
+    lease : bytes
+        The storage lease under which `position` is valid. It is empty if a snapshot is needed.
+    wants_snapshot : bool
+        Whether the application is ready for a snapshot, which replaces all unread batches.
     """
 
     bind: Callable[[TableSchema], Request]
@@ -110,16 +115,16 @@ class Subscription:
 
     @property
     def is_by_write(self) -> bool:
-        """Whether each write is a batch of its own, so that nothing is purged."""
+        """Whether each write is delivered as its own batch, so that deltas cannot be merged."""
         return self.keeps_all or not self.schema.primary_key
 
     def rename(self) -> None:
-        """Derive the part of tokens that identifies the table, its schema and the predicate."""
+        """Compute the token prefix, which identifies the table, its schema and the predicate."""
         described = self.request.shape.encode() + msgspec.msgpack.encode(self.request.parameters)
         self._name = blake2b(described, digest_size=8).hexdigest()
 
     def resume(self, token: str) -> None:
-        """Continue after a token. One of another table, schema or predicate leads to a snapshot."""
+        """Resume after a token. A token of another table, schema or predicate leads to a snapshot."""
         try:
             name, lease, position = token.split(":")
             resumed = int(position), bytes.fromhex(lease)
@@ -139,10 +144,10 @@ class Subscription:
     def _token_at(self, lease: bytes, position: int) -> str:
         return f"{self._name}:{lease.hex()}:{position}"
 
-    # The tap's side; it holds the lock, and calls `tell` afterwards on the promises that these return.
+    # Called by the tap, with the lock held.
 
     def start(self, snapshot: Answer, lease: bytes) -> None:
-        """Replace everything unread by a snapshot."""
+        """Replace all unread batches with a snapshot."""
         self.position, self.lease, self.is_started = snapshot.position, lease, True
         names = self.schema.primary_key or snapshot.names
         nothing = np.zeros(0, np.int64)
@@ -152,7 +157,7 @@ class Subscription:
         self._deltas, self._n_bytes = None, 0
 
     def push(self, delta: Delta) -> None:
-        """Queue changes."""
+        """Queue changes. On overflow, drop the whole queue unless a reader is already waiting for it."""
         deltas = self._deltas = self._deltas or deque()
         deltas.append(delta)
         self._n_bytes += delta.n_bytes + _DELTA_BYTES
@@ -167,11 +172,11 @@ class Subscription:
             self.lose()
 
     def lose(self) -> None:
-        """Continue with a snapshot, once the application has read what is queued."""
+        """Resynchronise with a snapshot once the application has read the queued batches."""
         self.lease, self.is_wanted = b"", self._is_awaited or not self.is_started
 
     def woken(self) -> list[Promise[None]]:
-        """Return the waiters, which the caller must `tell`."""
+        """Resolve and return the waiters. The caller must run their callbacks after releasing the lock."""
         waiters, self._is_awaited = [], False
         with suppress(KeyError):
             while True:
@@ -179,10 +184,10 @@ class Subscription:
                 waiters[-1].keep(None)
         return waiters
 
-    # The application's side; it holds the lock.
+    # Called by the feed, with the lock held.
 
     def waiter(self) -> Promise[None]:
-        """Return a promise that is kept at the next batch, error or close."""
+        """Return a promise that is resolved at the next batch, error or close."""
         self._is_awaited = True
         self._waiters.add(waiter := Promise[None]())
         return waiter
@@ -211,6 +216,7 @@ class Subscription:
         return self._batch(delta, delta.position, delta.upserts, delta.removed)
 
     def _pop_write(self) -> ChangeBatch | None:
+        """Pop the changes of the oldest write; return None if they cancel out."""
         assert self._deltas
         delta = self._deltas.popleft()
         assert delta.at is not None

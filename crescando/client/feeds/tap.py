@@ -1,7 +1,8 @@
-"""Fetches the changes of one table once for all subscriptions of a session.
+"""Fetch the changes of one table once for all subscriptions of a session.
 
-It keeps fetching while readers are slow, since their buffers can be purged exactly. The storage processes
-keep only a bounded history, which covers interruptions.
+The tap holds a lease that makes the storage processes record the table's changes. It fetches them with
+*cuts*: ordered reads of the events after a log position. It keeps fetching when readers are slow, because
+their buffers can be merged exactly, whereas storage keeps only enough history to cover interruptions.
 """
 
 from __future__ import annotations
@@ -35,10 +36,10 @@ from crescando.schema import TableSchema
 from crescando.types import FULL_RING
 
 POLL_S = 1.0
-"""The interval between cuts without a signal, which a failure or a move may have lost."""
+"""Maximum interval between cuts, in case a failure or a move has lost a change signal."""
 
 REST_SHARE = 3.0
-"""After a cut, the tap rests for a multiple of the time it took, so that busy tables yield larger batches."""
+"""Pause after a cut, as a multiple of its processing time, so that busy tables yield larger batches."""
 
 RETRY_S = 0.1
 
@@ -48,7 +49,7 @@ _SNAPSHOT = rows_answer()
 
 
 class Tap:
-    """The subscriptions of one session to one table. `Desk.spawn` runs `steps` until the last one closes."""
+    """Serves one session's subscriptions to one table. `Dispatcher.spawn` runs `steps` while any is open."""
 
     def __init__(self, desk: Desk, table: str) -> None:
         self.lock = threading.Lock()
@@ -61,7 +62,7 @@ class Tap:
         self._lease, self._renew_at_s, self._terms = b"", 0.0, (0.0, False)
         self._table_id = -1
 
-    # Any thread.
+    # Called from any thread.
 
     def add(self, subscription: Subscription) -> None:
         """Serve a subscription until it is closed."""
@@ -75,7 +76,7 @@ class Tap:
             self._desk.spawn(self.steps(), f"crescando-feed-{self._table}")
 
     def wake(self) -> None:
-        """Serve all members as soon as the tap has rested."""
+        """Request a round for all members as soon as the current pause ends."""
         self._is_woken = True
         self._alarm.set_result(None)
 
@@ -96,17 +97,22 @@ class Tap:
         for waiter in waiters:
             waiter.tell()
 
-    # The tap's own thread.
+    # Run in the tap's own thread.
 
     def steps(self) -> Steps[None]:
-        """Serve the subscriptions. New ones get rounds of their own, whose cost ignores the others."""
+        """Run rounds until no subscription is open.
+
+        A full round serves all members. New members get a partial round at once, whose cost does not depend
+        on
+        the others.
+        """
         rested_s = poll_s = 0.0
         while True:
             alarm = self._alarm = Promise()
             left_s = (rested_s if self._is_woken else poll_s) - time.monotonic()
             with self.lock:
                 members, self._joining = self._joining, []
-            # Only a cut makes the store signal the next change, and a snapshot alone involves none.
+            # Storage signals the next change only after a cut, so a full round must follow a mere snapshot.
             if is_full := left_s <= _EARLY_S or self._desk.is_closed or bool(members and not self._is_armed):
                 self._is_woken = self._is_armed = False
                 if not (members := self._open_members()):
@@ -139,14 +145,14 @@ class Tap:
             return members
 
     def _round(self, members: list[Subscription], is_full: bool) -> Steps[float]:
-        """Serve every member once; return how long to rest."""
+        """Renew the lease, take snapshots and fetch changes for `members`; return the pause in seconds."""
         catalog = self._desk.backend.catalog()
         if (schema := catalog.get(self._table)) is None:
             raise UnknownTableError(self._table, tuple(catalog))
         yield from self._renew(schema, members, is_full)
         self._rebind([each for each in members if each.request.schema is not schema], schema)
         yield from self._snapshots([x for x in members if x.is_wanted and not (x.lease or x.error)])
-        # A token that is too old must not cost established members their position.
+        # One cut per lease, so that an expired resume token cannot make established members resynchronise.
         by_lease: dict[tuple[bytes, bool], list[Subscription]] = {}
         for each in members:
             if each.lease and (is_full or not each.is_started):
@@ -157,6 +163,7 @@ class Tap:
         return REST_SHARE * worked_s
 
     def _renew(self, schema: TableSchema, members: list[Subscription], is_full: bool) -> Steps[None]:
+        """Take a new lease if the current one is due, or the members need another retention or mode."""
         terms = max(each.retain_s for each in members), any(each.keeps_all for each in members)
         if not is_full:
             terms = max(terms[0], self._terms[0]), terms[1] or self._terms[1]
@@ -202,7 +209,7 @@ class Tap:
             self._notify([each])
 
     def _cut(self, schema: TableSchema, members: list[Subscription]) -> Steps[float]:
-        """Advance members that share a lease; return the time spent on their changes."""
+        """Fetch and distribute the changes for members that share a lease; return the processing time."""
         cut = encode_cut(Cut(schema.version, members[0].lease, min(each.position for each in members)))
         request = Request(
             Shape(Kind.READ, schema.id, schema.version), (), (FULL_RING,), order=cut, schema=schema

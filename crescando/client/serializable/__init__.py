@@ -1,5 +1,7 @@
-"""The client side of serializable transactions: recorded reads, buffered writes and retries.
+"""The client side of serializable transactions, which use optimistic concurrency control.
 
-Entry point: `desk.TransactionDesk`.
-Reading order: desk, overlay, layout, results, reads, commit, retry.
+A transaction records its reads and buffers its writes; the commit validates the reads and applies the
+writes at one log position. See ``docs/internals/transactions.md``.
+
+Reading order: dispatcher, overlay, layout, results, reads, commit, retry.
 """

@@ -1,4 +1,9 @@
-"""Validates a transaction's reads at one log position, and applies its writes there."""
+"""Validate a transaction's reads at one log position, and apply its writes there.
+
+A read is valid if its check (see `reads`) still returns the recorded digest. A commit carries all checks,
+the sum of their digests and the writes, and the storage processes decide. A read-only transaction is
+normally validated by the client.
+"""
 
 from __future__ import annotations
 
@@ -32,7 +37,10 @@ def _reads(overlays: Sequence[Overlay]) -> Steps[list[Read]]:
 
 
 def validate(sender: Sender, overlays: Sequence[Overlay]) -> Steps[bool]:
-    """Check the reads of a transaction without writes; False if they found no common position."""
+    """Validate a read-only transaction in the client, raising `ConflictError` if a read has changed.
+
+    Return False if the checks never got consecutive log positions; the caller must then use `commit`.
+    """
     positions = [read.position for overlay in overlays for read in overlay.reads.done]
     if not positions or are_consecutive(positions):
         return True
@@ -72,7 +80,7 @@ def commit(
     try:
         outcome: WriteOutcome = pending.result()
     except CountUnknownError as error:
-        # For an ordinary write, being in the log would mean that it took effect.
+        # An ordinary write has taken effect once it is in the log, but a commit may have been aborted.
         raise OperationError(f"it is unknown whether the transaction committed: {error}") from None
     if any(count.rejected for count in outcome.counts):
         raise InvariantError(f"the transaction at position {outcome.position} committed but rejected rows")

@@ -1,7 +1,8 @@
-"""The state of one serializable transaction: its queue of statements, and its commit.
+"""Execute the statements of one serializable transaction, and end it.
 
-Statements run one at a time, in submission order, in whichever thread or task waits for one of them. The
-store's own thread therefore never evaluates a row for a transaction.
+Each statement is a generator that runs against its table's `Overlay`. Statements run one at a time, in
+submission order, in whichever thread or task submits or waits for one. The store's own thread therefore
+never evaluates a row for a transaction.
 """
 
 from __future__ import annotations
@@ -66,7 +67,10 @@ class _Statement:
 
 
 class _Flight:
-    """One request of a statement. It also stands in for `Sent`, whose fast paths it never takes."""
+    """The `Flight` of one request of a statement. Waiting on it advances the transaction's queue.
+
+    It also stands in for `Sent`, whose fast paths it never takes.
+    """
 
     __slots__ = ("_desk", "_index", "_statement")
 
@@ -108,16 +112,10 @@ class _Flight:
 
 
 class TransactionDesk(Desk):
-    """A desk that records reads and buffers writes.
+    """A dispatcher that records reads and buffers writes until the commit.
 
-    Parameters
-    ----------
-    home : Desk
-        The session's desk.
-    timeout_s : float
-        The default timeout of statements.
-    left_s : callable, optional
-        Set for one attempt of a retried function. It raises `DeadlineError` once the time is over.
+    `home` is the session's dispatcher. `remaining_s` is set if the transaction is one attempt of a retried
+    function; it raises `DeadlineError` after the deadline.
     """
 
     def __init__(self, home: Desk, timeout_s: float, left_s: Callable[[], float] | None = None) -> None:
@@ -132,11 +130,12 @@ class TransactionDesk(Desk):
         self._failed: list[_Statement] = []
         self._deferred: list[Any] = []
         self._doom: Exception | None = None
+        """The error that has aborted the transaction; every later statement raises it."""
         self._is_ended = self._is_sent = False
 
     @property
     def home(self) -> Desk:
-        """The session's desk."""
+        """The session's dispatcher."""
         return self._home
 
     @property
@@ -174,7 +173,7 @@ class TransactionDesk(Desk):
         return fetch.by_reads(self)
 
     def hand_out(self, handle: V) -> V:
-        """Record SQL statements that run in workers, for which the commit must wait."""
+        """Record the handles of SQL statements in worker threads, since the commit waits for them."""
         if isinstance(handle, WriteHandle):
             handle._mark_read()  # The commit raises unread errors, so the session need not log them.
         elif not isinstance(handle, ReadHandle):
@@ -190,7 +189,7 @@ class TransactionDesk(Desk):
     def send(
         self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
     ) -> list[Flight]:
-        """Queue requests on one table as a statement that takes effect entirely or not at all."""
+        """Queue requests on one table as one atomic statement."""
         self.check_usable()
         parts = list(map(_parts, requests))
         with self.lock:
@@ -200,7 +199,7 @@ class TransactionDesk(Desk):
         return [_Flight(self, statement, index) for index in range(len(parts))]
 
     def send_together(self, requests: Sequence[Request]) -> Flight:
-        """Queue reads, of any tables, as a statement that sees one state."""
+        """Queue reads of any tables as one statement that sees a single state."""
         self.check_usable()
         with self.lock:
             steps = self._read_together([(self._overlay(each), each) for each in requests])
@@ -286,7 +285,7 @@ class TransactionDesk(Desk):
                 raise
             if overlay.is_used:
                 raise ConflictError(_ALTERED) from None
-        # The session's catalog was merely out of date.
+        # The session's catalog was stale, but no earlier statement used the table, so bind again.
         rebound = [
             source.rebind(each, refreshed.result()) for source, each in zip(sources, inputs, strict=True)
         ]
@@ -332,7 +331,7 @@ class TransactionDesk(Desk):
             self._doom = error
             self._sender.cancel()
 
-    # The end.
+    # Commit and rollback.
 
     def _drain(self) -> Steps[None]:
         while (awaited := self.advance()) is not None:
@@ -409,7 +408,7 @@ class TransactionDesk(Desk):
 
 
 def _parts(request: Request) -> list[Request]:
-    """Return the steps of a request as requests."""
+    """Split a multi-step request into one request per step."""
     if not request.then:
         return [request]
     others = (Request(x.shape, x.parameters, request.ranges, schema=x.schema) for x in request.then)

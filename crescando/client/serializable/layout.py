@@ -1,4 +1,4 @@
-"""A table's rows as tuples of physical values, and the requests that read and write them by key."""
+"""Represent a table's rows as tuples of physical values, and build the requests that `Overlay` needs."""
 
 from __future__ import annotations
 
@@ -36,13 +36,13 @@ Predicate = tuple[Term | None, Values]
 """A WHERE clause and its parameters."""
 
 FEW = 16
-"""Up to this many lookups, writes or excluded predicates of a table are sent one by one."""
+"""Up to this many lookups, writes or excluded predicates of a table are sent individually."""
 
 _POINTS_MAX = 256
 
 
 class Layout:
-    """What a session's transactions share about one version of a table."""
+    """Column indices and request builders for one schema version, shared by a session's transactions."""
 
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
@@ -73,7 +73,10 @@ class Layout:
         return hashable(map(row.__getitem__, self.key_places))
 
     def points(self, request: Request) -> tuple[list[Values] | None, Term | None]:
-        """Return the few keys that a request can match, if it names them, and the rest of its predicate."""
+        """Return the primary keys that a request names, and the rest of its predicate.
+
+        Unless ``=`` or ``IN`` limits it to at most `FEW` keys, return None and the whole predicate.
+        """
         shape, values = request.shape, request.parameters
         found = self._points.get(id(shape))
         if found is None:
@@ -90,6 +93,7 @@ class Layout:
         return [key for key in dict.fromkeys(map(hashable, product(*lists))) if None not in key], rest
 
     def _split(self, where: Term | None) -> tuple[list[Parameter], Term | None]:
+        """Split a predicate into one parameter per key column (none unless all have one) and the rest."""
         constants: dict[Term, Parameter] = {}
         rest, pending = [], [] if where is None else [where]
         while pending:
@@ -122,11 +126,11 @@ class Layout:
         return self._on_key("in", exact), (*lists, seed, tuple(hashes))
 
     def read_key(self, key: Values) -> Request:
-        """Return the read of one whole row."""
+        """Return a request that reads one row by key."""
         return Request(self._by_key, key, self._reach.of_one(key), schema=self.schema)
 
     def read(self, where: Term | None, parameters: Values) -> Request:
-        """Return a read of whole rows."""
+        """Return a request that reads all columns of the matching rows."""
         shape = self.shape(Kind.READ, where, projections=self._star)
         return Request(shape, parameters, key_ranges(self.schema, where, parameters), schema=self.schema)
 
@@ -143,14 +147,14 @@ class Layout:
         return list(zip(*[columns.get(column, repeat(None)) for column in self.ids], strict=False))
 
     def write(self, kind: Kind, rows: Sequence[Values]) -> Request:
-        """Return the insert or upsert of whole rows."""
+        """Return a request that inserts or upserts complete rows."""
         schema, columns = self.schema, Row.join([Row(self.types, row) for row in rows])
         positions = place_rows(schema, schema.column_names, columns)
         shape, sent = self.shape(kind, columns=self.ids), with_positions(schema, columns, positions)
         return Request(shape, sent, ranges_of_positions(positions), schema=schema)
 
     def delete(self, where: Term | None, parameters: Values) -> Request:
-        """Return a delete."""
+        """Return a request that deletes the matching rows."""
         schema = self.schema
         # As for any write, a partitioner plug-in is not trusted to prune.
         ranges = (FULL_RING,) if carries_positions(schema) else key_ranges(schema, where, parameters)
@@ -158,7 +162,7 @@ class Layout:
 
 
 def hashable(values: Iterable[Any]) -> Values:
-    """Return values as a dictionary key. Tuples compare by identity first, so one NaN equals itself."""
+    """Return values as a dict key. Each NaN becomes `math.nan`, which matches itself by identity."""
     return tuple([each if each == each else math.nan for each in values])
 
 

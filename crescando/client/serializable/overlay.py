@@ -1,8 +1,8 @@
 """One table as a transaction sees it: the stored rows, overlaid with its own writes.
 
-A write reads the rows that it concerns and is evaluated in the client. If the reads are still valid at the
-commit, the write has the same effect there and rejects no row. A later read runs in the store on the other
-rows and in the client on the held ones, so aggregates and limits are still computed where the data is.
+A write fetches the rows that it may affect and is evaluated in the client. If those reads are still valid
+at the commit, the write has the same effect there and rejects no row. A later read runs in the client on
+the *local* rows and in the store on all others, so aggregates and limits are still pushed down.
 """
 
 from __future__ import annotations
@@ -31,10 +31,10 @@ from crescando.protocol.requests import ReadInParts, ReadOutcome, Request
 from crescando.types import FULL_RING
 
 CHANGED_MAX = 1 << 20
-"""Rows that one update or delete may bring into the client."""
+"""Maximum number of rows that one update or delete may fetch into the client."""
 
 Held = Iterable[tuple[Any, Values | None]]
-"""Rows by key; None is a row that does not exist."""
+"""Pairs of key and row; None means that the row does not exist."""
 
 Change = tuple[Any, Values | None, Any]
 """A key, the row before a write, and the row after it or the `Cause` of its rejection."""
@@ -43,16 +43,16 @@ _UNCHANGED: Any = object()
 
 
 class Overlay:
-    """What tables with and without a primary key share.
+    """The base class for tables with and without a primary key.
 
     Attributes
     ----------
     log : list of Request
         The writes that changed rows, in order.
     is_used : bool
-        Whether a statement has returned a result or a row error.
-    is_whole : bool
-        Whether the client holds every row.
+        Whether a statement has returned a result or a row error. A schema change is then a conflict.
+    has_all_rows : bool
+        Whether the client has fetched the whole table.
     """
 
     def __init__(self, layout: Layout, reads: Reads) -> None:
@@ -70,7 +70,7 @@ class Overlay:
         raise NotImplementedError
 
     def _divide(self) -> tuple[list[Predicate], Held]:
-        """Return the stored rows that a read must skip, and the rows that replace them."""
+        """Return predicates for the stored rows that reads skip, and the local rows that replace them."""
         raise NotImplementedError
 
     def _candidates(self, request: Request) -> Steps[tuple[Term | None, Held]]:
@@ -87,7 +87,7 @@ class Overlay:
         raise NotImplementedError
 
     def compact_reads(self) -> Steps[None]:
-        """Prepare the reads for the commit."""
+        """Reduce the number of reads that the commit must check."""
         yield from ()
 
     def _stored(
@@ -153,7 +153,7 @@ class Overlay:
     def _completed(
         self, request: Request, where: Term | None, held: Held, stored: ReadOutcome | None
     ) -> ReadOutcome:
-        """Evaluate a read on the held rows, and add the result to that of the stored ones."""
+        """Evaluate a read on the local rows, and combine the result with the `stored` one."""
         shape, parameters = request.shape, request.parameters
         outputs = [compile_term(term, self.layout.places, parameters) for term in outputs_of(shape)]
         rows = []
@@ -188,6 +188,7 @@ class Overlay:
         self._rows[key] = row
 
     def _change(self, request: Request) -> Steps[Count]:
+        """Apply an update or delete to the local rows."""
         where, held = yield from self._candidates(request)
         places, columns = self.layout.places, self.layout.schema.columns
         assignments = [
@@ -231,7 +232,10 @@ class Overlay:
 
 
 class KeyedOverlay(Overlay):
-    """A table with a primary key. Rows that were read by key are kept for later statements."""
+    """The overlay of a table with a primary key.
+
+    `_base` caches rows as they were read from the store, and `_rows` holds the transaction's changes.
+    """
 
     def __init__(self, layout: Layout, reads: Reads) -> None:
         super().__init__(layout, reads)
@@ -243,7 +247,7 @@ class KeyedOverlay(Overlay):
         """Whether two reads have found different versions of a row."""
 
     def prefetch(self, requests: Sequence[Request]) -> None:
-        """Look up the keys that a statement names."""
+        """Start looking up the keys that a statement names."""
         layout, keys = self.layout, list[Values]()
         for request in requests:
             if request.shape.columns:
@@ -342,7 +346,7 @@ class KeyedOverlay(Overlay):
         return result
 
     def writes(self) -> list[Request]:
-        """Return the statements if they are few, and otherwise their net effect."""
+        """Return the logged writes if they are few, and otherwise their net effect."""
         log = _coalesced(self.log)
         if len(log) <= FEW:
             return log
@@ -364,7 +368,11 @@ class KeyedOverlay(Overlay):
 
 
 class KeylessOverlay(Overlay):
-    """A table without a primary key. Held rows are identified by the predicates that fetched them."""
+    """The overlay of a table without a primary key.
+
+    Local rows get serial numbers as keys. Reads skip their stored versions by excluding the predicates that
+    fetched them.
+    """
 
     def __init__(self, layout: Layout, reads: Reads) -> None:
         super().__init__(layout, reads)
@@ -376,7 +384,7 @@ class KeylessOverlay(Overlay):
         self._rows.update(zip(self._numbers, rows, strict=False))
 
     def _held(self) -> Held:
-        """Return the held rows. Inserted ones stay in their columns until a statement needs them."""
+        """Return the local rows. Inserted rows are converted from columns only on demand."""
         for place, request in enumerate(self.log[self._n_expanded :], self._n_expanded + 1):
             if request.shape.columns:
                 self._hold(self.layout.supplied(request))
@@ -404,7 +412,7 @@ class KeylessOverlay(Overlay):
         return self._count(request.shape, [((), None, row) for row in self.layout.supplied(request)])
 
     def writes(self) -> list[Request]:
-        """Return the statements, since no key can address the rows."""
+        """Return the logged writes; without a key, their net effect cannot be expressed."""
         return _coalesced(self.log)
 
 
@@ -425,7 +433,7 @@ def _without(request: Request, skipped: list[Predicate]) -> Request:
 
 
 def _coalesced(log: list[Request]) -> list[Request]:
-    """Join consecutive inserts of the same columns, and drop RETURNING, which has been answered."""
+    """Merge consecutive inserts of the same columns, and drop RETURNING, which the client has evaluated."""
     writes: list[Request] = []
     for (_, columns), group in groupby(log, lambda each: (each.shape.kind, each.shape.columns)):
         run = list(group)

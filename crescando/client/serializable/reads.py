@@ -1,7 +1,7 @@
-"""A transaction's reads of stored rows, each with the check that validates it later.
+"""Execute and record a transaction's reads of stored rows, each with the check that validates it later.
 
-A check sums a seeded hash over the outputs of all matching rows, before aggregation or LIMIT. If it gives
-the same digest at another log position, the read gives the same answer there.
+A *check* is an aggregate query that sums a seeded hash over the read's outputs for all matching rows, before
+aggregation or LIMIT. If it returns the same digest at another log position, the read's result is the same.
 """
 
 from __future__ import annotations
@@ -47,11 +47,11 @@ class Read:
     digest: int = 0
     position: int = -1
     is_held: bool = False
-    """Whether the client keeps its rows for later statements."""
+    """Whether the client keeps the rows for later statements."""
 
     @property
     def requests(self) -> list[Request]:
-        """The read, followed by its check unless its rows are all that the check hashes."""
+        """The requests to submit: the read, and its check unless the client can hash the returned rows."""
         shape = self.request.shape
         return [self.request] if shape.projections and shape.limit is None else [self.request, self.check]
 
@@ -87,15 +87,7 @@ class Sender:
 
 
 class Reads:
-    """The reads of one table.
-
-    Attributes
-    ----------
-    done : list of Read
-        Those whose outcome the transaction has seen.
-    position : int
-        The position of the latest.
-    """
+    """The read set of one table: the `completed` reads, and the log `position` of the latest."""
 
     def __init__(self, sender: Sender) -> None:
         self.done: list[Read] = []
@@ -130,7 +122,7 @@ class Reads:
     def run_together(
         sender: Sender, requests: Sequence[tuple[Reads, Request]], held: Sequence[Read]
     ) -> Steps[list[ReadOutcome]]:
-        """Execute and record reads at consecutive positions; `held` must still be valid after them."""
+        """Execute and record reads at consecutive log positions; revalidate `cached` in the same batch."""
         for _ in range(ATTEMPTS):
             reads = [owner._new(request) for owner, request in requests]
             sent = sender.send([x for read in reads for x in read.requests] + [read.check for read in held])
@@ -157,7 +149,7 @@ class Reads:
         raise ConflictError(SCATTERED)
 
     def finish(self, read: Read) -> Steps[ReadOutcome]:
-        """Wait for a read and record it."""
+        """Wait for a read and record it. Repeat it if its check was not adjacent in the log."""
         for _ in range(TRIES):
             yield from read.sent
             try:
@@ -191,7 +183,10 @@ class Reads:
         )
 
     def _after_failure(self, read: Read) -> Steps[ReadOutcome]:
-        """Repeat a read that failed on a row, with a check of the whole table: the error is a result too."""
+        """Repeat a read that failed on a row, between two checks of the whole table.
+
+        The application can act on the error, so the commit must validate it like a result.
+        """
         request = read.request
         shape = _check_shape(request.shape, None, _columns(request), 0)
         read.check = check = Request(shape, (self._sender.seed(),), (FULL_RING,), schema=request.schema)
@@ -207,7 +202,7 @@ class Reads:
         raise ConflictError(CHANGED)
 
     def _by_rows(self, request: Request) -> Steps[ReadOutcome]:
-        """Finish a read in the client; it is too large to share a batch with its check."""
+        """Finish a read in the client, from its input rows; it cannot share a batch with its check."""
         shape = request.shape
         terms = outputs_of(shape) or _columns(request)[:1]
         outputs = shape.projections or tuple(Projection(str(at), term) for at, term in enumerate(terms))

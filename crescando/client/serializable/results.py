@@ -1,4 +1,7 @@
-"""Results for rows held by the client, in the form that storage processes send, so that both merge."""
+"""Build read outcomes from a transaction's local rows.
+
+They have the format that storage processes send, so the usual merge combines local and stored results.
+"""
 
 from __future__ import annotations
 
@@ -20,14 +23,14 @@ from crescando.types import Position
 
 
 def outputs_of(shape: Shape) -> list[Term]:
-    """Return the terms that a read evaluates on each matching row."""
+    """Return the expressions that a read evaluates on each matching row."""
     if shape.projections:
         return [each.term for each in shape.projections]
     return [*shape.group_by, *(each.term for each in shape.aggregates if each.term is not None)]
 
 
 def outcome_of(shape: Shape, rows: list[Values], position: Position) -> ReadOutcome:
-    """Return the outcome of a read, given the values of its `outputs_of`."""
+    """Return the outcome of a read, given the values of `outputs_of` for each matching row."""
     if shape.projections:
         return ReadAtOnce((), _Tuples(shape, rows), 0, len(rows), position)
     place = len(shape.group_by)
@@ -62,12 +65,12 @@ def physical_rows(outcome: ReadOutcome) -> list[Values]:
 
 
 def columns_of(types: Iterable[DataType], rows: Sequence[Sequence[Any]]) -> tuple[Column, ...]:
-    """Return rows as columns."""
+    """Transpose rows into columns."""
     return tuple(to_column(as_value([row[at] for row in rows], kind)) for at, kind in enumerate(types))
 
 
 class _Tuples(Block):
-    """Rows that become arrays only if their columns are requested."""
+    """A result block of tuples, converted to arrays only if its columns are requested."""
 
     __slots__ = ("_tuples", "_types")
 

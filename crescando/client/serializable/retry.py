@@ -1,4 +1,4 @@
-"""Runs a function in new transactions until one commits or the deadline passes."""
+"""Run a function in new transactions until one commits or the deadline passes."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ from crescando.errors import ClosedError, ConflictError, DeadlineError
 T = TypeVar("T")
 
 BACKOFF_S, BACKOFF_MAX_S = 0.002, 0.25
-"""Bounds of the random pause after the first conflict, and after many."""
+"""Upper bound of the random backoff after the first conflict, and the limit up to which it doubles."""
 
 WATCH_S = 0.02
-"""The first pause after which the deadline of an attempt is checked."""
+"""Delay before an attempt's deadline is first checked."""
 
 _WHAT = "the transaction"
 
 
 class Attempts:
-    """The retry policy of one call. It never blocks."""
+    """The deadline and backoff of one retried call, shared by the blocking and asynchronous loops."""
 
     def __init__(self, home: Desk, timeout_s: float) -> None:
         self._home, self._timeout_s = home, timeout_s
         self._end_s = time.monotonic() + timeout_s
         self._n_conflicts = 0
-        # Giving up on a commit at the deadline would turn a timeout into an unknown outcome.
+        # The commit may outlast the deadline, since abandoning it would leave the outcome unknown.
         self.settle_s = max(timeout_s, home.timeout_s)
 
     def begin(self) -> TransactionDesk:
@@ -71,7 +71,10 @@ class Attempts:
         return error
 
     def settle(self, desk: TransactionDesk, error: Exception | None) -> Steps[bool]:
-        """End an attempt whose function returned or raised `error`; return False if it must run again."""
+        """Commit an attempt, or validate its reads if it raised `error`.
+
+        On a conflict, back off and return False, so that the function runs again.
+        """
         try:
             self.left_s()
             yield from desk.commit_steps() if error is None else desk.verify_steps()
@@ -86,7 +89,7 @@ class Attempts:
 
 
 def finish(desk: TransactionDesk, steps: Steps[T], timeout_s: float) -> T:
-    """Block until the steps that end a transaction are done."""
+    """Run the steps that end a transaction, blocking until they are done."""
     try:
         return wait(steps, timeout_s, what=_WHAT, hurry=desk.backend.hurry)
     except DeadlineError as error:
