@@ -112,3 +112,8 @@ def test_only_statements_store_a_plain_string_without_a_zone(store):
     store.sql("UPDATE t SET at = '2024-01-31 10:00' WHERE a = 2")
 
     assert table.select("at", "a < 3").column("at") == [datetime(2024, 1, 31, 10, tzinfo=UTC)] * 2
+
+
+def test_items_of_a_set_list_choose_their_own_parameter_style(store):
+    store.table("t").update(set="data = :x, b = ?", where="a = 1", params={"x": b"z", 0: 7}).result()
+    assert store.sql("SELECT b, data FROM t WHERE a = 1").rows() == [(7, b"z")]

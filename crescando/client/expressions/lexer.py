@@ -9,6 +9,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 from decimal import Decimal
+from itertools import count
 from typing import Any, ClassVar
 
 from crescando.client.data.constant import AssumedUtc, Numeral, parse_date, parse_datetime
@@ -96,7 +97,7 @@ class Lexer:
         self.tokens: list[Token] = []
         self.values: dict[int, Any] = {}
         self.keys: dict[int | str, int] = {}
-        self._first_positional = first_positional
+        self._positions = count(first_positional)
         self._style = ""
         at = depth = 0
         while found := _TOKEN.match(text, at):
@@ -145,8 +146,7 @@ class Lexer:
         if self._style not in ("", style):
             raise StatementError(f"use either {self._style} or {style} for parameters, not both")
         self._style = style
-        position = self._first_positional + len(self.keys)
-        key: int | str = position if text == "?" else text[1:] if text[0] == ":" else int(text[1:]) - 1
+        key = next(self._positions) if text == "?" else text[1:] if text[0] == ":" else int(text[1:]) - 1
         self.keys.setdefault(key, len(self.keys))
         return Placeholder(key)
 

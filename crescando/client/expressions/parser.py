@@ -91,6 +91,8 @@ class ExpressionLexer(Lexer):
         return SqlError(f"the expression has more than {TOKENS_MAX} tokens; {fix}", self.text, token.start)
 
     def _read_constants(self, previous: Token, depth: int, start: int) -> int:
+        if previous.text == "," and not depth:
+            self._style = ""  # Each item of a SET list chooses its own parameter style.
         if not previous.is_word("in") or not (found := _LIST.match(self.text, start)):
             return start
         items = _CONSTANT.finditer(self.text, start, found.end())
