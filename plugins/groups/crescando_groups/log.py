@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import deque
 from collections.abc import Callable, Sequence
-from functools import cache, reduce
+from functools import reduce
 from operator import or_
 from typing import Any, Generic, TypeVar
 
@@ -36,6 +36,13 @@ class Batch(msgspec.Struct, frozen=True, array_like=True, tag="batch"):
     def n_bytes(self) -> int:
         """The size that Multi-Paxos counts against its retention limit."""
         return sum(len(each.value) + 64 for each in self.entries)
+
+
+_DECLARATIONS = MultiPaxos.messages(Payloads(Batch, int, Batch, lambda x: x, lambda x: x))
+_PACKET: Any = reduce(or_, (each.message for each in _DECLARATIONS), Batch)
+
+PAXOS_MESSAGES: dict[str, Any] = {each.kind.__struct_config__.tag: each.kind for each in _DECLARATIONS}
+"""The message classes that `MultiPaxos` declares, by wire tag. Their module and names are not public."""
 
 
 class Log(Generic[V]):
@@ -77,7 +84,7 @@ class Log(Generic[V]):
         membership = Membership(0, tuple(self._ids.values()))
         self._paxos = MultiPaxos(ConsensusContext(self._ids[context.me], membership, context.rng, timing))
         self._paxos.on_start(context.now_s)
-        self._channel: Channel[Any] = context.channel(name, _packets(), self._receive, is_reliable=False)
+        self._channel: Channel[Any] = context.channel(name, _PACKET, self._receive, is_reliable=False)
         self._mine: deque[Entry] = deque()
         self._n_submitted = self._n_forwarded = 0
         self._target: object = None
@@ -109,6 +116,9 @@ class Log(Generic[V]):
             if peer == self.leader:
                 self._target = None
 
+    def _send(self, peer: str, packet: Any) -> None:
+        self._channel.send((peer,), packet)
+
     def _receive(self, peer: str, packet: Any) -> None:
         if peer not in self._ids:
             return
@@ -128,7 +138,7 @@ class Log(Generic[V]):
             paxos.propose(_batch(self._queue))
         out = paxos.flush(context.now_s)
         for peer, packet in out.send:
-            self._channel.send((peer.node,), packet)
+            self._send(peer.node, packet)
         for peer in out.snapshot_for:
             # Installing it stops the peer. If its request was merely outdated, it ignores this instance.
             paxos.provide_snapshot(peer, paxos.trimmed, 0)
@@ -176,13 +186,3 @@ def _batch(queue: deque[Entry]) -> Batch:
         entries.append(queue.popleft())
         n_bytes += len(entries[-1].value) + 64
     return Batch(tuple(entries))
-
-
-@cache
-def _packets() -> Any:
-    payloads = Payloads(Batch, int, Batch, _same, _same)
-    return reduce(or_, (each.message for each in MultiPaxos.messages(payloads)), Batch)
-
-
-def _same(value: Any) -> Any:
-    return value

@@ -3,15 +3,15 @@
 from __future__ import annotations
 
 import random
-from collections import Counter
 from collections.abc import Callable, Iterable
 from typing import Generic, NamedTuple, TypeVar
 
 import msgspec
 
 from crescando.errors import RemoteProtocolError, SpecError
-from crescando_groups.context import Channel, Context, encode
+from crescando_groups.context import Context, encode
 from crescando_groups.contract import GroupMulticast, Message, View
+from crescando_groups.credit import Credit
 from crescando_groups.links import Frame, Packet
 from crescando_groups.settings import Settings
 from crescando_groups.topology import Topology
@@ -49,11 +49,9 @@ class Member(Generic[G]):
         if me not in topology.group_of:
             raise SpecError(f"there is no member {me!r}; use one of {', '.join(topology.members)}")
         self.context = context = Context(me, topology, settings, rng, now_s)
-        self._credit: Channel[int] = context.channel(CREDIT, int, self._on_credit)
+        self._credit = Credit(context, CREDIT)
         self.protocol = protocol(context)
         self.n_sent = 0
-        self._unread: Counter[str] = Counter()
-        self._unreported: Counter[str] = Counter()
         self._tick_at_s = now_s
 
     @property
@@ -76,8 +74,8 @@ class Member(Generic[G]):
             if link.n_bytes > context.settings.backlog_bytes:
                 return f"member {peer!r} has not acknowledged {link.n_bytes:,} bytes"
         for member in context.topology.members_of(to):
-            if self._unread[member] >= context.settings.window and context.is_trusted(member):
-                return f"member {member!r} has not read {self._unread[member]:,} messages"
+            if self._credit.is_exhausted(member):
+                return f"member {member!r} has not read {self._credit.unread[member]:,} messages"
         return "" if self.protocol.can_send() else "the protocol's buffers are full"
 
     def send(self, payload: bytes, to: tuple[str, ...], annotation: bytes = b"") -> Message:
@@ -91,7 +89,7 @@ class Member(Generic[G]):
         self.n_sent += 1
         message = Message(self.context.me, self.n_sent, to, payload, annotation)
         if not self.protocol.has_flow_control:
-            self._unread.update(self.context.topology.members_of(to))
+            self._credit.on_sent(message)
         self.protocol.send(message)
         return message
 
@@ -99,13 +97,8 @@ class Member(Generic[G]):
         """Return the next delivery, if there is one."""
         delivery = self.protocol.take()
         if isinstance(delivery, Message) and not self.protocol.has_flow_control:
-            self._unreported[delivery.sender] += 1
-            if 4 * self._unreported[delivery.sender] >= self.context.settings.window:
-                self._credit.send((delivery.sender,), self._unreported.pop(delivery.sender))
+            self._credit.on_read(delivery)
         return delivery
-
-    def _on_credit(self, reader: str, n_read: int) -> None:
-        self._unread[reader] -= n_read
 
     def declare_down(self, peer: str) -> None:
         """Exclude a member forever. If it is still running, it stops when it learns of this."""

@@ -2,22 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
-from typing import Any, cast, get_args, get_origin
+from collections.abc import Callable, Sequence
+from typing import Any
 
 from crescando.consensus import Ballot
 from crescando_groups.context import Channel, Context
-from crescando_groups.log import Log, V, _packets
+from crescando_groups.log import PAXOS_MESSAGES, Log, V
 
-_KINDS: dict[str, Any] = {
-    kind.__struct_config__.tag: kind for kind in (get_origin(x) or x for x in get_args(_packets()))
-}
-"""The Multi-Paxos message types by tag."""
-
-
-class _Outbox:
-    def __init__(self, send: Callable[[Iterable[str], Any], None]) -> None:
-        self.send = send
+Accept, Accepted, Decided = (PAXOS_MESSAGES[tag] for tag in ("accept", "accepted", "decided"))
 
 
 class DirectLog(Log[V]):
@@ -35,22 +27,21 @@ class DirectLog(Log[V]):
         on_decided: Callable[[list[V]], None],
     ) -> None:
         super().__init__(context, name, members, kind, on_decided)
-        self._paxos_channel, self._channel = self._channel, cast("Channel[Any]", _Outbox(self._send))
         self._announcements: Channel[tuple[int, Ballot]] = context.channel(
             f"{name}-accepted", tuple[int, Ballot], self._on_announcement, is_reliable=False
         )
         self._proposed: dict[tuple[int, Ballot], Any] = {}
         self._acceptors: dict[tuple[int, Ballot], set[str]] = {}
 
-    def _send(self, members: Iterable[str], packet: Any) -> None:
-        if isinstance(packet, _KINDS["accepted"]):
+    def _send(self, peer: str, packet: Any) -> None:
+        if isinstance(packet, Accepted):
             followers = [member for member in self._ids if member != self.leader]
             self._announcements.send(followers, (packet.instance, packet.ballot))
-        self._paxos_channel.send(members, packet)
+        super()._send(peer, packet)
 
     def _receive(self, peer: str, packet: Any) -> None:
         super()._receive(peer, packet)
-        if isinstance(packet, _KINDS["accept"]):
+        if isinstance(packet, Accept):
             self._proposed[packet.instance, packet.ballot] = packet.value
 
     def _on_announcement(self, acceptor: str, key: tuple[int, Ballot]) -> None:
@@ -59,7 +50,7 @@ class DirectLog(Log[V]):
         is_chosen = 2 * len(acceptors) > len(self._ids)
         if is_chosen and key in self._proposed and self.leader not in (None, self._context.me):
             assert self.leader is not None
-            self._receive(self.leader, _KINDS["decided"](key[0], (self._proposed.pop(key),), 0))
+            self._receive(self.leader, Decided(key[0], (self._proposed.pop(key),), learned=0))
 
     def _step(self) -> float | None:
         wake_at_s = super()._step()

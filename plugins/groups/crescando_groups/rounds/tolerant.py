@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from collections import Counter
 from collections.abc import Collection
 
-from crescando_groups.context import Channel, Context
+from crescando_groups.context import Context
 from crescando_groups.contract import Message, View
+from crescando_groups.credit import Credit
 from crescando_groups.rounds.base import RoundProtocol
 from crescando_groups.rounds.schedule import INSTANCE_S, Schedule, check_option
 from crescando_groups.rounds.views import ViewExchange
@@ -82,15 +82,13 @@ class MajorityTolerant(Tolerant):
     """
 
     name = "tolerant-majority"
-    has_flow_control = True
+    has_flow_control = True  # The member's rule would wait for the survivors of a removed group.
 
     def __init__(
         self, context: Context, *, steps: int = 2, idle_rounds: int = 1, batching: bool = True
     ) -> None:
         super().__init__(context, steps=steps, idle_rounds=idle_rounds, batching=batching)
-        self._unread: Counter[str] = Counter()
-        self._unreported: Counter[str] = Counter()
-        self._credit: Channel[int] = context.channel("read", int, self._on_credit)
+        self._credit = Credit(context, "read")
         context.steps.append(self._check_backlog)
 
     @classmethod
@@ -105,25 +103,19 @@ class MajorityTolerant(Tolerant):
 
     def can_send(self) -> bool:
         """Return whether every trusted member of a live group is within the window."""
-        context = self.context
-        behind = (member for member, n in self._unread.items() if n >= context.settings.window)
-        return not any(context.is_trusted(x) and self._is_live(context.topology.group_of[x]) for x in behind)
+        behind = filter(self._credit.is_exhausted, self._credit.unread)
+        return not any(self._is_live(self.context.topology.group_of[member]) for member in behind)
 
     def send(self, message: Message) -> None:
         """Multicast a message and charge it to its addressees' windows."""
-        self._unread.update(self.context.topology.members_of(message.to))
+        self._credit.on_sent(message)
         super().send(message)
 
     def take(self) -> Message | View | None:
         """Return the next delivery and credit its sender."""
         if isinstance(delivery := super().take(), Message):
-            self._unreported[delivery.sender] += 1
-            if 4 * self._unreported[delivery.sender] >= self.context.settings.window:
-                self._credit.send((delivery.sender,), self._unreported.pop(delivery.sender))
+            self._credit.on_read(delivery)
         return delivery
-
-    def _on_credit(self, reader: str, n_read: int) -> None:
-        self._unread[reader] -= n_read
 
     def _is_live(self, group: str) -> bool:
         topology = self.context.topology
