@@ -1,13 +1,13 @@
 """The consensus plug-in ``groups``: a uniform total-order protocol presented as `AtomicBroadcast`.
 
-The ordered stream carries two small entries, which every router interprets identically:
+An *attempt* is one leader's term. The protocol's ordered stream carries two kinds of small entry:
 
 - A `Claim` makes its sender the leader, unless another claim for that attempt precedes it.
 - A `Mark` decides the leader's proposals up to an instance and is a read barrier. It is discarded if a later
   claim precedes it. Marks are cumulative, so the stream need not be FIFO per sender.
 
-Values are opaque and may be large, so they travel directly between routers. A leader marks a value only
-when the protocol cannot make progress without one of the routers that hold it.
+Values may be large, so routers send them directly to each other. A leader marks a value only when the
+protocol cannot make progress without one of the routers that hold it.
 """
 
 from __future__ import annotations

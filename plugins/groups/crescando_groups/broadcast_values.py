@@ -1,7 +1,7 @@
-"""One router's copies of proposed values, which travel outside the ordered stream.
+"""One router's copies of proposed values, which `GroupBroadcast` sends outside the ordered stream.
 
-The stream decides which attempt's value fills each instance. This module finds that value: it was
-received from the leader, is fetched from a peer, or is covered by a peer's snapshot.
+The stream decides which leader's value fills each instance. This module finds that value: it was received
+from the leader, is fetched from a peer, or is covered by a peer's snapshot.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ class Values:
         The last instance that each peer is known to have learned.
     outbox : list
         Peers and the messages to send to them.
-    lacking : list of str
+    snapshot_for : list of str
         Peers that need a snapshot.
     """
 

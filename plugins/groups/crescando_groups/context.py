@@ -1,4 +1,7 @@
-"""What a protocol may use: typed channels, steps that run every turn, and failure detection."""
+"""The environment of a multicast protocol: typed channels, per-turn steps and failure detection.
+
+A *turn* is one call of `Member.flush`, which follows any input or timeout.
+"""
 
 from __future__ import annotations
 
@@ -16,7 +19,7 @@ from crescando_groups.topology import Topology
 P = TypeVar("P")
 
 Step = Callable[[], float | None]
-"""Makes whatever progress is possible, and may return when it wants to run again."""
+"""Makes any possible progress, and returns the time of its next timeout, if it has one."""
 
 encode = msgspec.msgpack.Encoder().encode
 

@@ -30,6 +30,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
     to : tuple of str
         The destination groups, sorted.
     payload : bytes
+        The application's data.
     annotation : bytes
         Encodes which messages this one makes obsolete.
     """
@@ -42,7 +43,7 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
     @property
     def id(self) -> MessageId:
-        """The unique identifier, which also breaks ties between messages."""
+        """The pair of `sender` and `number`, which is unique and breaks ties between messages."""
         return self.sender, self.number
 
 

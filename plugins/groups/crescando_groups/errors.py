@@ -12,4 +12,4 @@ class BlockedError(DeadlineError):
 
 
 class StoppedError(ClosedError):
-    """The member has stopped permanently, for example because it was expelled. The message says why."""
+    """The member has stopped permanently, for example because it was expelled."""

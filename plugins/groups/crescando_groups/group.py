@@ -19,7 +19,7 @@ TIMEOUT_S = 30.0
 
 @dataclass(frozen=True, slots=True)
 class PeerStatus:
-    """What a member knows about a peer.
+    """A peer's state as seen by this member.
 
     Attributes
     ----------

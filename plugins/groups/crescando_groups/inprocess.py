@@ -65,7 +65,7 @@ def local(groups: Mapping[str, Sequence[str]], **choices: Any) -> LocalGroups:
     groups : mapping
         The member names of each group.
     **choices
-        Guarantees or ``protocol``, ``settings``, and the protocol's options; see `catalog.configure`.
+        Guarantees such as ``order="total"``, or ``protocol``; also ``settings`` and the protocol's options.
     """
     configuration = configure(groups, **choices)
     members = [configuration.member(me) for me in configuration.topology.members]

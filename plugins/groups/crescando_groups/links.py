@@ -28,10 +28,10 @@ class Frame(msgspec.Struct, array_like=True, omit_defaults=True, gc=False):
         The number of reliable packets received so far.
     first : int
         The number of reliable packets that precede `reliable`.
-    reliable, casual : list of Packet
+    reliable, unreliable : list of Packet
         Packets that are retransmitted after a reconnection, and those that are not.
     incarnation : int
-        Identifies the sender's run, in the first frame of a connection.
+        The sender's incarnation, in the first frame of a connection.
     expels : bool
         Whether the receiver must stop, because packets for it were discarded.
     """
@@ -91,7 +91,7 @@ class Link:
         self._casual.clear()
 
     def admits(self, frame: Frame) -> bool:
-        """Return whether a frame's sender still counts; a restarted one has forgotten its promises."""
+        """Return whether to accept a frame. A restarted sender has lost its state and is expelled."""
         self._theirs = self._theirs or frame.incarnation
         if frame.incarnation not in (0, self._theirs):
             self.expel()

@@ -102,7 +102,7 @@ class Log(Generic[V]):
         return None if leader is None else leader.node
 
     def submit(self, value: V) -> None:
-        """Have a value decided, retrying across leader changes."""
+        """Submit a value for ordering, retrying across leader changes."""
         self._n_submitted += 1
         self._mine.append(Entry(self._context.me, self._n_submitted, encode(value)))
         self._is_touched = True
@@ -140,7 +140,7 @@ class Log(Generic[V]):
         for peer, packet in out.send:
             self._send(peer.node, packet)
         for peer in out.snapshot_for:
-            # Installing it stops the peer. If its request was merely outdated, it ignores this instance.
+            # There is no state to transfer, so the peer stops on this snapshot unless it has caught up.
             paxos.provide_snapshot(peer, paxos.trimmed, 0)
         if out.stop or out.install:
             context.stopped = out.stop or "it fell too far behind its group's log"

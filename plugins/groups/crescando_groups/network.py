@@ -43,8 +43,8 @@ class Greeting(msgspec.Struct, array_like=True):
     ----------
     terms : dict
         What all members must agree on, by name.
-    run, your_run : int
-        Identify the sender's run, and the receiver's run that the sender has met (0 if none).
+    incarnation, your_incarnation : int
+        The sender's incarnation, and the receiver's that the sender has seen (0 if none).
     """
 
     terms: dict[str, str]
@@ -205,7 +205,7 @@ def join(
     listen : str, optional
         The address to bind, if it differs from this member's entry in `addresses`.
     **choices
-        Guarantees or ``protocol``, ``settings``, and the protocol's options; see `catalog.configure`.
+        Guarantees such as ``order="total"``, or ``protocol``; also ``settings`` and the protocol's options.
     """
     configuration = configure(groups, **choices)
     member, names = configuration.member(me), configuration.topology.members

@@ -1,4 +1,4 @@
-"""Carries packets from group to group, optionally through one leader per group (SC09 section 5.2, S9)."""
+"""Carries packets from group to group, optionally through one leader per group (SC09 section 5.2)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ class Relay(Generic[P]):
     handle : callable
         Receives the sending group and the packet.
     batching : bool
-        Whether one copy travels from leader to leader, instead of one from each member to each member.
+        Whether one copy is sent from leader to leader, instead of one from each member to each member.
         A leader's crash then delays packets until it is suspected.
     """
 
@@ -60,7 +60,7 @@ class Relay(Generic[P]):
         self._n_sent: Counter[str] = Counter()
         self._n_acknowledged: Counter[str] = Counter()
         self._n_transmitted: Counter[str] = Counter()
-        self._n_held: Counter[tuple[str, str]] = Counter()
+        self._n_held: Counter[tuple[str, str]] = Counter()  # By sending group and member of this group.
         self._n_reported: Counter[str] = Counter()
         self._report_at_s = context.now_s
         if batching:

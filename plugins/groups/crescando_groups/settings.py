@@ -19,6 +19,7 @@ class Settings:
         Silence after which a member is suspected. It grows after each false suspicion.
     window : int
         Messages of one sender that a trusted destination may leave unread before `send` blocks.
+        Purging protocols use their option ``buffer`` instead.
     payload_bytes : int
         The largest payload.
     backlog_bytes : int

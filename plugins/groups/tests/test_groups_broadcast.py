@@ -127,7 +127,7 @@ def test_conformance_finds_a_planted_bug():
 
 
 def lose_the_only_copy(kind):
-    """The leader's value reaches nobody, but its stream entries do; then it crashes."""
+    """The leader's value reaches no peer, but its stream entries do; then it crashes."""
     group = Group(subject("reordering", kind=kind), 0)
     leader = group.await_leader()
     leader.broadcast._inner._send_values = lambda peers: None

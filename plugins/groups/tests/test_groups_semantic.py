@@ -138,7 +138,7 @@ def test_the_checkers_find_delivery_and_purging_without_a_quorum(protocol, check
     assert any(checker(History(simulation, "bc"))) == (protocol is Hasty)
 
 
-# Corrections to PE02, each with the printed rule beside it.
+# Corrections to PE02, each compared with the printed rule.
 
 
 class PrintedReliable(SemanticReliable):

@@ -1,4 +1,4 @@
-"""What a router knows about the sites: their nodes, routers and coordinators, and which are silent."""
+"""A router's record of the sites: their nodes, routers and coordinators, and which are not responding."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class Directory:
                 self.rosters[roster.site] = roster
 
     def on_beacon(self, peer: ProcessId, beacon: Beacon, now_s: float) -> None:
-        """Record a coordinator's heartbeat. Of two coordinators, the one elected later counts."""
+        """Record a coordinator's heartbeat. Of two coordinators, keep the one elected later."""
         self.merge(beacon.rosters)
         known = self.coordinators.get(beacon.site)
         if known is None or (beacon.attempt, peer) >= (known[1].attempt, known[0]):
@@ -76,7 +76,7 @@ class Directory:
         self.heard_s = {site: x for site, x in self.heard_s.items() if site in view.sites}
 
     def silent(self, sites: Iterable[Site], now_s: float, limit_s: float) -> tuple[str, ...]:
-        """Return the sites from which no coordinator has been heard for some time."""
+        """Return the sites whose coordinator has sent no heartbeat for `limit_s`."""
         return tuple(site.name for site in sites if now_s - self.heard_s.setdefault(site, now_s) > limit_s)
 
     def is_agreed(self, lost: Iterable[str], others: Sequence[Site]) -> bool:

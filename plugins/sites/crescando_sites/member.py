@@ -1,9 +1,9 @@
-"""One router's part in hierarchical atomic broadcast (FP00).
+"""The consensus plug-in ``sites``: one router's part in hierarchical atomic broadcast (FP00).
 
-Each site runs Multi-Paxos, whose leader is the site's coordinator. The primary coordinator orders an
-`Append` in its own site and forwards it; each backup coordinator orders it in its site and acknowledges.
-Heartbeats and read rounds take the same path. A site acts only on what it has ordered, so two
-simultaneous coordinators are safe. Unlike in FP00, a value is learned only when every site has it.
+Each site runs Multi-Paxos, whose leader is the site's coordinator. The primary coordinator orders an `Append`
+in its own site and forwards it; each backup coordinator orders it in its site and acknowledges. Heartbeats
+and read rounds take the same path. A site acts only on what it has ordered, so two simultaneous coordinators
+are safe. Unlike in FP00, a value is learned only when every site has it.
 """
 
 from __future__ import annotations
@@ -54,7 +54,7 @@ class Sites:
     ----------
     context : ConsensusContext
     sites : mapping of str to list of str
-        The routers, storage nodes and supers of each site.
+        The routers, storage nodes and supervisors of each site.
     primary : str, optional
         The initial primary site; by default the first in alphabetical order.
     window : int
@@ -92,6 +92,7 @@ class Sites:
             view = View(0, tuple(map(Site, sorted(directory.names, key=lambda name: name != primary))))
         self._log = SiteLog(self._name, view, context.learned if view else 0)
         self._site = view.find(self._name) if view else None
+        # The site's Multi-Paxos member.
         self._local = self._make_local(directory.rosters[self._name].members)
         self._applied = 0
         self._primary: Primary | None = None
@@ -99,7 +100,7 @@ class Sites:
         self._inbox: deque[Append[Any] | Image[Any, Any]] = deque()
         self._connected: dict[ProcessId, None] = {}
         self._waiting: dict[str, ProcessId] = {}
-        self._declared: set[str] = set()
+        self._declared: set[str] = set()  # Sites that an operator has declared lost.
         self._announced: object = None
         self._now_s, self._tick_at_s = 0.0, -math.inf
         self._out: BroadcastOutput[Any] = BroadcastOutput()
@@ -133,7 +134,7 @@ class Sites:
 
     @property
     def leader(self) -> ProcessId | None:
-        """The primary coordinator, unless it is silent."""
+        """The primary coordinator, or None if it is not responding."""
         view, node = self._log.view, self._log.ballot.node
         if self.is_leader:
             return self.me
@@ -167,7 +168,7 @@ class Sites:
 
     @property
     def lost_nodes(self) -> tuple[str, ...]:
-        """The nodes of lost sites, which the supers expel."""
+        """The nodes of lost sites, which the supervisors expel."""
         lost = self._lost if self._is_established else ()
         return tuple(node for node, home in self._directory.homes.items() if home in lost)
 
@@ -195,6 +196,7 @@ class Sites:
 
     @property
     def _is_established(self) -> bool:
+        """Whether this router leads a view that all of its sites have adopted."""
         return self._primary is not None and self._primary.stored >= 0
 
     @property
@@ -361,6 +363,7 @@ class Sites:
                     f"site {self._name} was declared lost in term {view.term}; restart its nodes to rejoin"
                 )
             return
+        # This router has restarted: it waits for its site's return, founds the site, or joins it.
         if self._local is not None and self._local.is_informed:
             return
         site, members = view.find(self._name), self._directory.rosters[self._name].members
@@ -495,7 +498,7 @@ class Sites:
         primary.has_news = False
 
     def _tick(self, now_s: float) -> None:
-        """Update the membership and send a beacon, periodically and when this router's part changes."""
+        """Update the membership and send a beacon, periodically and when the view or coordinator changes."""
         directory, local, site, view = self._directory, self._local, self._site, self._log.view
         part = (view, local.ballot if local and local.is_leader else None, self._is_established)
         if now_s < self._tick_at_s and part == self._announced:

@@ -16,7 +16,7 @@ S = TypeVar("S")
 
 
 class Site(msgspec.Struct, frozen=True, array_like=True):
-    """A site since the term `generation`, in which it joined. A returning site has new `founders`."""
+    """A site, the term in which it joined (`generation`) and, if it rejoined, its first routers."""
 
     name: str
     generation: int = 0
@@ -88,7 +88,7 @@ class Roster(msgspec.Struct, frozen=True, array_like=True):
 class Beacon(msgspec.Struct, frozen=True, array_like=True, tag="sites.beacon"):
     """A coordinator's heartbeat to the other sites.
 
-    `view` is None until a returning site has its image, and `is_established` once all its sites have
+    `view` is None until a returning site has its snapshot, and `is_established` once all its sites have
     adopted it. `attempt` identifies the coordinator's election within its site.
     """
 

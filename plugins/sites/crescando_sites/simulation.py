@@ -1,4 +1,4 @@
-"""Runs consensus members in virtual time, with faults, and checks what they learn."""
+"""Runs `Sites` members in virtual time, with faults, and checks the values that they learn."""
 
 from __future__ import annotations
 
@@ -87,7 +87,7 @@ class World:
             self._at(self.now_s, self.turn, me)
 
     def connect(self) -> None:
-        """Open the connections that members ask for and the partition allows."""
+        """Open the connections that members request and the partition allows."""
         for me, member in self.members.items():
             for peer in (*member.peers, *member.former):
                 is_cut = (me.node in self.cut) != (peer.node in self.cut)
@@ -187,7 +187,7 @@ def _require(condition: bool, violation: str) -> None:
 
 
 def run_seed(seed: int, factory: Factory = Sites) -> World:
-    """Run router faults and one disaster, real or not; then require progress in every site."""
+    """Inject router faults and one site loss, real or only declared; then require progress everywhere."""
     rng = random.Random(seed)
     world = World(rng.choice((2, 3)), size := rng.choice((1, 3)), seed, factory)
     world.load(1.5)

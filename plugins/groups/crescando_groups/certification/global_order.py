@@ -1,4 +1,4 @@
-"""Certification in one order that all members agree on (SC09 D0, D1 and D2)."""
+"""Certification protocols in which a log among all members orders the transactions (SC09 chapter 6)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ Votes = tuple[int, list[tuple[MessageId, bool]]]
 
 
 class FullCertification(Replica):
-    """Every member holds all items and certifies alone, in the order of a log (D0, SC09 section 6.3)."""
+    """Every member holds all items and certifies alone, in the order of a log (SC09 section 6.3)."""
 
     name = "certify-full"
 
@@ -54,7 +54,7 @@ class FullCertification(Replica):
 
 
 class BatchedCertification(Replica):
-    """Certifies a batch of transactions per consensus step (D2, SC09 section 6.4.1).
+    """Certifies a batch of transactions per consensus step (SC09 section 6.4.1).
 
     Members vote on a request when it arrives, so that voting overlaps consensus. A vote refers to the state
     at the start of a step; conflicts within the step are resolved in the decided order.
@@ -74,8 +74,9 @@ class BatchedCertification(Replica):
         self._is_proposing = False
         self._decided: deque[list[Submission]] = deque()
         self._step = 0
+        # By step, transaction and voting group.
         self._votes: dict[int, dict[MessageId, dict[str, bool]]] = {}
-        self._voted: dict[MessageId, set[str]] = {}
+        self._voted: dict[MessageId, set[str]] = {}  # The groups that were sent each vote in this step.
         self._open: deque[Submission] = deque()
         self._written: set[str] = set()
         context.steps.append(self._advance)
@@ -176,7 +177,7 @@ class BatchedCertification(Replica):
 
 
 class SerialCertification(BatchedCertification):
-    """Certifies one transaction per consensus step (D1, SC09 section 6.4.1).
+    """Certifies one transaction per consensus step (SC09 section 6.4.1).
 
     Members vote on their oldest request, and vote again if consensus selects another.
     """

@@ -1,4 +1,4 @@
-"""Certification in the partial order of a genuine atomic multicast (SC09 D3 and D4)."""
+"""Certification in the partial order of a genuine atomic multicast (SC09 section 6.4)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ Fetched = tuple[int, Value]
 
 
 class GenuineCertification(Replica):
-    """Involves only the groups that hold a transaction's items (D3, SC09 section 6.4.2).
+    """Involves only the groups that hold a transaction's items (SC09 section 6.4.2).
 
     Any two groups deliver their common transactions in the same order. A vote is therefore identified by
     its position among those from one group to another, and one counter per group recognizes late votes.
@@ -76,7 +76,7 @@ class GenuineCertification(Replica):
 
 
 class RemoteCertification(GenuineCertification):
-    """Also permits items that the origin does not hold (D4, SC09 section 6.4.3).
+    """Also permits items that the origin does not hold (SC09 section 6.4.3).
 
     A remote read fetches the value and version from one trusted replica. A read-only transaction with such
     a read is certified like an update.
@@ -99,7 +99,7 @@ class RemoteCertification(GenuineCertification):
             self._reads[message.number] = message, read, []
 
     def _fetch(self) -> None:
-        """Ask another replica for each read whose previous ones are all suspected."""
+        """Send each remote read to a new replica if no trusted one has been queried yet."""
         context = self.context
         for number, (_, read, asked) in self._reads.items():
             if not any(map(context.is_trusted, asked)):

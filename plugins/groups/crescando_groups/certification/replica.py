@@ -1,4 +1,4 @@
-"""What all certification protocols share: versioned items, the version test and backpressure."""
+"""The base class of the certification protocols: versioned items, read validation and backpressure."""
 
 from __future__ import annotations
 

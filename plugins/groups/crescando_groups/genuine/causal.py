@@ -43,7 +43,7 @@ class CausalOrder(Generic[V]):
         )
 
     def can_send(self) -> bool:
-        """Return whether the gate has room for another value."""
+        """Return whether fewer than a window of values wait to be sent."""
         return self._fifo.can_send()
 
     def send(self, value: V, to: tuple[str, ...]) -> None:
@@ -68,7 +68,7 @@ class CausalOrder(Generic[V]):
 
 
 class Causal(GroupMulticast):
-    """Causal order in two steps (S2), while a majority of every group is alive.
+    """Causal order in two steps, while a majority of every group is alive.
 
     Parameters
     ----------

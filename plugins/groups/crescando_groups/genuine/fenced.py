@@ -1,4 +1,4 @@
-"""Atomic multicast that tolerates any number of crashes, given a perfect detector (SC09 section 4.3.1).
+"""Atomic multicast that tolerates any number of crashes, given a perfect failure detector (SC09 4.3.1).
 
 The addressees of a message agree on the maximum of their clocks and acknowledge it by causal multicast. A
 member that has all acknowledgements has therefore received every message that can get a smaller timestamp.
@@ -46,7 +46,7 @@ class _Open:
 
 
 class Fenced(GroupMulticast):
-    """Total order in six delays between groups (S7), however many members crash.
+    """Total order in six delays between groups, however many members crash.
 
     A crash blocks the messages to that member's group until every survivor declares the member down.
     Declaring a running member down can break the order. The order need not be the order in which a

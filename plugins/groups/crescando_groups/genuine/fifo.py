@@ -69,6 +69,7 @@ class FifoOrder(Generic[V]):
         self._decode = msgspec.msgpack.Decoder(kind).decode
         self._n_cast: Counter[str] = Counter()
         self._held: deque[Envelope] = deque()
+        # Confirmers of this member's values, by destinations and number.
         self._unstable: dict[tuple[str, ...], dict[int, set[str]]] = {}
         self._pending: dict[str, dict[int, _Pending]] = {}
         self._n_confirmed: Counter[str] = Counter()
@@ -78,7 +79,7 @@ class FifoOrder(Generic[V]):
         context.steps.append(self._step)
 
     def can_send(self) -> bool:
-        """Return whether the gate has room for another value."""
+        """Return whether fewer than a window of values wait to be sent."""
         return len(self._held) < self._context.settings.window
 
     def send(self, value: V, to: tuple[str, ...]) -> None:
@@ -153,7 +154,7 @@ class FifoOrder(Generic[V]):
 
 
 class Fifo(GroupMulticast):
-    """Each sender's order in two steps (S1), while a majority of every group is alive."""
+    """Each sender's order in two steps, while a majority of every group is alive."""
 
     name = "fifo"
     guarantees = frozenset({"integrity", "validity", "uniform", "fifo", "genuine"})

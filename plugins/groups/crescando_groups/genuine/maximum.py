@@ -1,4 +1,7 @@
-"""Global data computation with a perfect failure detector, reduced to the maximum that `Fenced` needs."""
+"""Agreement on the largest proposed timestamp, for `Fenced`.
+
+This is global data computation with a perfect failure detector, restricted to the maximum.
+"""
 
 from __future__ import annotations
 

@@ -65,7 +65,7 @@ class _Numbers:
 
 
 class Timestamps(GroupMulticast):
-    """Total order in two delays between groups (S3), while a majority of every group is alive.
+    """Total order in two delays between groups, while a majority of every group is alive.
 
     A message to one group needs no such delay, but waits for messages with smaller timestamps.
     The order need not be the order in which a member sent its messages.
@@ -74,7 +74,7 @@ class Timestamps(GroupMulticast):
     ----------
     context : Context
     batching : bool
-        Send one copy of each proposal from leader to leader (S9), instead of one per pair of members.
+        Send one copy of each proposal from leader to leader, instead of one per pair of members.
         This saves bandwidth between groups, but a leader's crash delays messages until it is suspected.
 
     Attributes
@@ -208,7 +208,7 @@ class Timestamps(GroupMulticast):
 
 
 class LocalFirst(Timestamps):
-    """Like `Timestamps`, but a message to one group is delivered as soon as that group decides it (S4).
+    """Like `Timestamps`, but a message to one group is delivered as soon as that group decides it.
 
     All members of a group must then deliver every other message after the same decision, so each of those
     takes a second consensus instance.

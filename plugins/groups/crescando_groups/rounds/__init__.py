@@ -1,4 +1,4 @@
-"""Atomic multicast protocols in which groups exchange bundles of messages in rounds."""
+"""Atomic multicast in rounds, to which each group contributes one *bundle* (batch) of messages."""
 
 from crescando_groups.rounds.direct import PipelinedRounds, RoundBroadcast, Rounds
 from crescando_groups.rounds.tolerant import MajorityTolerant, PipelinedTolerant, Tolerant

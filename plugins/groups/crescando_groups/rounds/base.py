@@ -1,4 +1,8 @@
-"""The part of a round-based protocol that runs within one group."""
+"""The part of a round-based protocol that runs within one group.
+
+In each round, every group seals a *bundle* (batch) of its members' messages, and an `Exchange` combines the
+bundles of all groups. A *local* message addresses only its sender's group and needs no round.
+"""
 
 from __future__ import annotations
 
@@ -11,7 +15,7 @@ from crescando_groups.rounds.exchange import Exchange
 from crescando_groups.rounds.schedule import Schedule
 
 BUNDLE_BYTES = 1 << 20
-"""A bundle takes no further message once it has this size, because it travels as one packet."""
+"""A bundle takes no further message once it has this size, because it is sent as one packet."""
 
 Value = Message | int
 """A message, the marker r that seals the group's bundle r, or the marker -r that delivers its round."""

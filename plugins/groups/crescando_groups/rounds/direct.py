@@ -1,4 +1,4 @@
-"""Round-based atomic multicast among groups that each keep a majority (SC09 S5, S6 and S6k)."""
+"""Round-based atomic multicast among groups that each keep a majority (SC09 4.2.3, 4.2.4 and 5.1)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from crescando_groups.rounds.schedule import INSTANCE_S, Schedule, check_option
 
 
 class Rounds(RoundProtocol):
-    """Atomic multicast in one delay between groups while rounds run, and in two from idle (S6).
+    """Atomic multicast in one delay between groups while rounds run, and in two from idle.
 
     Every group takes part in every round. Local messages wait for a running round and may overtake the
     sender's earlier global messages.
@@ -31,7 +31,7 @@ class Rounds(RoundProtocol):
 
 
 class RoundBroadcast(Rounds):
-    """Atomic broadcast (S5). No message bypasses the rounds, so the order is also causal."""
+    """Atomic broadcast. No message bypasses the rounds, so the order is also causal."""
 
     name = "round-broadcast"
     is_broadcast = True
@@ -39,7 +39,7 @@ class RoundBroadcast(Rounds):
 
 
 class PipelinedRounds(RoundProtocol):
-    """`Rounds` with overlapping rounds, during which local messages are delivered (S6k).
+    """`Rounds` with overlapping rounds, during which local messages are delivered.
 
     Parameters
     ----------

@@ -1,4 +1,4 @@
-"""The exchange of bundles between groups that do not fail."""
+"""The exchange of bundles (one group's messages for one round) between groups that do not fail."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ class DirectExchange:
         self._group, self._idle_rounds = context.group, idle_rounds
         self.relay: Relay[Bundle] = Relay(context, "bundle", Bundle, self._receive, batching=batching)
         self._bundles: dict[str, deque[list[Message]]] = {x: deque() for x in context.topology.groups}
-        self._n_collected = self._barrier = 0
+        self._n_collected = self._barrier = 0  # The barrier is the last round that must run.
 
     @property
     def is_wanted(self) -> bool:

@@ -1,4 +1,4 @@
-"""When a group sends and delivers its bundles (SC09 section 5.1)."""
+"""When a group sends and delivers its bundles of messages under pipelined rounds (SC09 section 5.1)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Round-based atomic multicast that survives the loss of whole groups (SC09 S8, S8k and S8w)."""
+"""Round-based atomic multicast that survives the loss of whole groups (SC09 section 4.3.2)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class _ViewProtocol(RoundProtocol):
 
 
 class Tolerant(_ViewProtocol):
-    """Atomic multicast that removes a group when all its members are suspected (S8).
+    """Atomic multicast that removes a group when all its members are suspected.
 
     False suspicions affect only progress: a removed group is added again and loses no message. The thesis
     assumes a perfect failure detector within groups. This class uses majority consensus instead, so a group
@@ -56,7 +56,7 @@ class Tolerant(_ViewProtocol):
 
 
 class PipelinedTolerant(_ViewProtocol):
-    """`Tolerant` with the options of `PipelinedRounds` (S8k); `kappa` should cover `steps` delays."""
+    """`Tolerant` with the options of `PipelinedRounds`; `kappa` should cover `steps` delays."""
 
     name = "tolerant-pipelined"
 
@@ -75,7 +75,7 @@ class PipelinedTolerant(_ViewProtocol):
 
 
 class MajorityTolerant(Tolerant):
-    """`Tolerant` that removes a group as soon as it lacks a trusted majority (S8w).
+    """`Tolerant` that removes a group as soon as it lacks a trusted majority.
 
     The survivors of such a group still acknowledge bundles, but deliver nothing. They do not hold back
     senders, and stop when their undelivered messages exceed the setting ``backlog_bytes``.

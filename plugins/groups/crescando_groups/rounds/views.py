@@ -1,4 +1,4 @@
-"""The exchange of bundles among an agreed view of live groups (SC09 section 4.3.2)."""
+"""The exchange of bundles for the `Tolerant` protocols, among an agreed view of live groups (SC09 4.3.2)."""
 
 from __future__ import annotations
 
@@ -31,12 +31,12 @@ class ViewExchange:
         self._context, self._is_live, self._idle_rounds = context, is_live, idle_rounds
         self.broadcast = GenericBroadcast(context, self._on_bundle, self._on_change, steps, batching)
         self.view = set(context.topology.groups)
-        self.n_bytes = self._barrier = 0
-        self._last: Counter[str] = Counter()
-        self._excused: Counter[str] = Counter()
+        self.n_bytes = self._barrier = 0  # The barrier is the last round that must run.
+        self._last: Counter[str] = Counter()  # The round of each group's last delivered bundle.
+        self._excused: Counter[str] = Counter()  # The last round that ran without each group.
         self._waiting: dict[str, deque[list[Message]]] = {x: deque() for x in context.topology.groups}
         self._rounds: dict[int, list[Message]] = {}
-        self._own: deque[int] = deque()
+        self._own: deque[int] = deque()  # The rounds of this group's uncollected bundles.
         self._check_at_s = context.now_s
         context.steps.append(self._request_changes)
 

@@ -38,7 +38,7 @@ class _Annotator(Generic[V]):
 
 
 class ItemAnnotator(_Annotator[tuple[int, int]]):
-    """An update makes earlier updates of its item obsolete, up to `horizon` messages back (A1)."""
+    """An update makes earlier updates of its item obsolete, up to `horizon` messages back."""
 
     def update(self, item: Hashable) -> Deferred:
         """Annotate a message that overwrites an item."""
@@ -52,7 +52,7 @@ class ItemAnnotator(_Annotator[tuple[int, int]]):
 
 
 class OperationAnnotator(_Annotator[int]):
-    """Annotates atomic operations, each sent as some updates and a commit (A2).
+    """Annotates atomic operations, each sent as some updates and a commit.
 
     Only commits make messages obsolete, so an unfinished operation never displaces a finished one.
     """
@@ -87,7 +87,7 @@ class OperationAnnotator(_Annotator[int]):
 
 
 class OperationObserver(Generic[K, V]):
-    """Applies one sender's operations to `state`, only when a commit is delivered (A2)."""
+    """Applies one sender's operations to `state`, only when a commit is delivered."""
 
     def __init__(self) -> None:
         self.state: dict[K, V] = {}
@@ -108,7 +108,7 @@ class OperationObserver(Generic[K, V]):
 
 
 class ReplicaAnnotator(_Annotator[MessageId]):
-    """Finds the updates that were overwritten before any read, in a totally ordered stream (A3).
+    """Finds the updates that were overwritten before any read, in a totally ordered stream.
 
     Concurrent senders cannot know the order of their updates, so a replica reports them afterwards on any
     message that it sends. It lists identifiers, because a replica that skips messages cannot count positions.

@@ -1,4 +1,4 @@
-"""The purging buffer, which serves as delivery queue and as retransmission buffer."""
+"""A queue that purges obsolete messages, used for delivery and for retransmission."""
 
 from __future__ import annotations
 

@@ -16,13 +16,13 @@ BITMAP_BITS = 64
 
 
 class ItemTag(msgspec.Struct, frozen=True, array_like=True, tag=0):
-    """Makes the sender's earlier messages with the same tag obsolete (O2)."""
+    """Makes the sender's earlier messages with the same tag obsolete."""
 
     item: bytes
 
 
 class Enumeration(msgspec.Struct, frozen=True, array_like=True, tag=1):
-    """Makes the messages with these ``(sender, number)`` identifiers obsolete (O3).
+    """Makes the messages with these ``(sender, number)`` identifiers obsolete.
 
     List indirect predecessors too, because the direct ones may have been purged already.
     """
@@ -31,7 +31,7 @@ class Enumeration(msgspec.Struct, frozen=True, array_like=True, tag=1):
 
 
 class Bitmap(msgspec.Struct, frozen=True, array_like=True, tag=2):
-    """Makes some of the sender's last 64 messages obsolete; bit 0 is the previous one (O4)."""
+    """Makes some of the sender's last 64 messages obsolete; bit 0 is the previous one."""
 
     bits: int
 

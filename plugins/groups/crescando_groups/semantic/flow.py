@@ -1,4 +1,4 @@
-"""What all semantic protocols share: annotations, the delivery queue and flow control (PE02 section 5.2)."""
+"""The base class of the semantic protocols: annotations, delivery queue and flow control (PE02 5.2)."""
 
 from __future__ import annotations
 

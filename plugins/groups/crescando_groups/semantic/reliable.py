@@ -1,4 +1,4 @@
-"""Semantically reliable multicast (P2) with its uniform (P4) and causal (P5) forms (PE02 chapter 4)."""
+"""Semantically reliable multicast with its uniform and causal variants (PE02 chapter 4)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Sender-based semantic multicast (P1, PE02 section 4.2), and the windows that its extensions share."""
+"""Sender-based semantic multicast (PE02 section 4.2), and the windows that its extensions share."""
 
 from __future__ import annotations
 

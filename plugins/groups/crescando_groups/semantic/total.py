@@ -1,4 +1,4 @@
-"""Semantic multicast in total order (P6, PE02 section 4.6)."""
+"""Semantic multicast in total order (PE02 section 4.6)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from crescando_groups.semantic.reliable import SemanticCausal
 class SemanticTotal(SemanticMulticast):
     """Orders messages in a log among all members, and purges those that are ordered but unread.
 
-    The log also disseminates the messages, where PE02 runs consensus on top of P2.
+    The log also disseminates the messages, whereas PE02 runs consensus on top of `SemanticReliable`.
     """
 
     name = "semantic-total"

@@ -1,4 +1,4 @@
-"""Semantic view synchrony (P3, PE02 section 4.4)."""
+"""Semantic view synchrony (PE02 section 4.4)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class Data(msgspec.Struct, array_like=True, tag=0):
 
 
 class Flush(msgspec.Struct, array_like=True, tag=1):
-    """Ends a view, with the messages that some member may lack. It serves as both INIT and PRED."""
+    """Ends a view, with the messages that some member may lack. It combines PE02's INIT and PRED."""
 
     view: int
     messages: list[Message]

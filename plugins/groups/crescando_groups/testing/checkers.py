@@ -1,4 +1,7 @@
-"""Checks a run against the properties of SC09 section 2.2. Each checker yields its violations."""
+"""Checks a simulated run against the multicast properties of SC09 section 2.2.
+
+Each checker states its property and yields the violations. A *correct* member is one that does not crash.
+"""
 
 from __future__ import annotations
 
