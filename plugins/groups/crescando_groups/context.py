@@ -53,8 +53,10 @@ class Context:
 
     Attributes
     ----------
-    me, group : str
-        This member and its group.
+    me : str
+        This member.
+    group : str
+        This member's group.
     now_s : float
         The time of the current turn.
     rng : random.Random

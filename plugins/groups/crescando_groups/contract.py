@@ -48,7 +48,13 @@ class Message(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True, 
 
 
 class View(msgspec.Struct, frozen=True, array_like=True):
-    """A numbered membership, which view-synchronous protocols deliver between messages."""
+    """A numbered membership, which view-synchronous protocols deliver between messages.
+
+    Attributes
+    ----------
+    number : int
+    members : tuple of str
+    """
 
     number: int
     members: tuple[str, ...]

@@ -49,7 +49,7 @@ class Status:
     ----------
     member, protocol : str
     n_sent, n_delivered : int
-        Messages that the application has sent and read.
+        The number of messages that the application has sent or read, respectively.
     blocked : str
         Why a message to all groups would have to wait, or an empty string.
     stopped : str
@@ -70,7 +70,8 @@ class Group:
     """One member's access to its groups, as returned by `join` and `local`. All methods are thread-safe.
 
     Iterating with ``for`` or ``async for`` yields each `Message` and `View` once and ends on `close`.
-    A stopped member raises `StoppedError`, and a closed one `ClosedError`. A timeout of None waits forever.
+    A stopped member raises `StoppedError`, and a closed one `ClosedError`. A timeout of None waits forever;
+    the default ``TIMEOUT_S`` is 30 seconds.
 
     Attributes
     ----------
