@@ -22,8 +22,9 @@ from crescando.client.bulk.pin import Pinned
 from crescando.client.bulk.tickets import LoadOutcome, LoadTicket, PartReceipt
 from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
-from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteHandle
+from crescando.client.execution.handles import ReadHandle, TransactionHandle, WriteBatchHandle, WriteHandle
 from crescando.client.execution.outcome import WriteResult
+from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.expressions import functions
 from crescando.client.expressions.expression import Expr, col, lit, param
 from crescando.client.feeds.feed import Feed
@@ -31,7 +32,7 @@ from crescando.client.feeds.subscription import ChangeBatch
 from crescando.client.interactive import SerializableTransaction
 from crescando.client.store import Session, Store
 from crescando.client.table import Table
-from crescando.client.transaction import Transaction
+from crescando.client.transaction import Transaction, WriteBatch
 from crescando.protocol.pins import PinnedPart, PinTicket
 from crescando.registry import plugin
 from crescando.runtime.interpreter import tune_interpreter
@@ -64,12 +65,16 @@ __all__ = [
     "ReadHandle",
     "SerializableTransaction",
     "Session",
+    "SqlHandle",
+    "SqlResult",
     "StagedPart",
     "Store",
     "Table",
     "TableSchema",
     "Transaction",
     "TransactionHandle",
+    "WriteBatch",
+    "WriteBatchHandle",
     "WriteHandle",
     "WriteResult",
     "agg",

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Self
 
 from crescando.client.binder.template import Params
+from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.serializable.desk import TransactionDesk
 from crescando.client.serializable.retry import finish, finish_async
 from crescando.client.table import Table
@@ -33,13 +34,15 @@ class SerializableTransaction:
         self._find(name)
         return Table(self._desk, name)
 
-    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute a statement in this transaction; see `Session.sql`."""
-        return self._sql().run(text, params, timeout_s)
+        result: SqlResult = self._sql().run(text, params, timeout_s)
+        return result
 
-    def sql_nowait(self, text: str, params: Params = ()) -> Any:
+    def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
         """Like `sql`, but return a handle that can be awaited."""
-        return self._sql().submit(text, params)
+        handle: SqlHandle = self._sql().submit(text, params)
+        return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, as one statement; return the rows affected."""

@@ -107,7 +107,7 @@ def copied(argument: Any) -> Any:
 
 
 class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False):
-    """A prepared statement with its values, for `Session.submit_many` or a transaction."""
+    """A prepared statement with its values, for `Session.submit_many` or a write batch."""
 
     request: Request
     handle: Callable[[Flight], H]
@@ -191,7 +191,7 @@ class PreparedStatement(Generic[H]):
         return handles
 
     def bind(self, params: Params = ()) -> BoundOperation[H]:
-        """Bind values without submitting, for `Session.submit_many` or a transaction."""
+        """Bind values without submitting, for `Session.submit_many` or a write batch."""
         now = self._current()
         return BoundOperation(now.prepared.request(params), now.handle, self, params, now.origin)
 

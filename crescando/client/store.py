@@ -36,7 +36,8 @@ from crescando.client.data.answer import Answer
 from crescando.client.data.inference import schema_from
 from crescando.client.execution.backend import Backend
 from crescando.client.execution.dispatcher import Catalog, Desk
-from crescando.client.execution.handles import ControlHandle, TransactionHandle, WriteHandle
+from crescando.client.execution.handles import ControlHandle, WriteBatchHandle, WriteHandle
+from crescando.client.execution.sql_types import SqlHandle, SqlResult
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT, checked_timeout
 from crescando.client.futures.workers import in_thread
 from crescando.client.interactive import SerializableTransaction
@@ -44,7 +45,7 @@ from crescando.client.prepared import BoundOperation, submit_many
 from crescando.client.serializable.desk import TransactionDesk
 from crescando.client.serializable.retry import retrying, retrying_async
 from crescando.client.table import Table
-from crescando.client.transaction import Transaction
+from crescando.client.transaction import WriteBatch
 from crescando.engine.statement.partitioner import with_fingerprint
 from crescando.errors import ClosedError, SpecError, StatementError, UnknownTableError
 from crescando.protocol.pins import PinnedPart, PinTicket
@@ -85,7 +86,7 @@ class Session:
         self._on_close: Callable[[], None] | None = None
 
     # SQL.
-    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> Any:
+    def sql(self, text: str, params: Params = (), *, timeout_s: float | None = None) -> SqlResult:
         """Execute one SQL statement and return its result.
 
         Parameters
@@ -100,7 +101,7 @@ class Session:
 
         Returns
         -------
-        Answer, WriteResult or None
+        SqlResult
             An `Answer` for a query or EXPLAIN, a `WriteResult` for a write, and None for DDL.
 
         Raises
@@ -123,15 +124,17 @@ class Session:
         2
         [(1,)]
         """
-        return (self._executor or self._new_executor()).run(text, params, timeout_s)
+        result: SqlResult = (self._executor or self._new_executor()).run(text, params, timeout_s)
+        return result
 
-    def sql_nowait(self, text: str, params: Params = ()) -> Any:
-        """Like `sql`, but return a handle with ``result()``, ``done()`` and ``cancel()`` that can be awaited.
+    def sql_nowait(self, text: str, params: Params = ()) -> SqlHandle:
+        """Like `sql`, but return an `SqlHandle` immediately.
 
         Later SQL statements of this session see the statement's changes. An invalid statement raises its
         error either here or from the handle.
         """
-        return (self._executor or self._new_executor()).submit(text, params)
+        handle: SqlHandle = (self._executor or self._new_executor()).submit(text, params)
+        return handle
 
     def sql_many(self, text: str, params_list: Iterable[Params], *, timeout_s: float | None = None) -> int:
         """Execute a write once per set of parameters, all or nothing; return the number of rows affected."""
@@ -284,7 +287,7 @@ class Session:
     def submit_many(self, operations: Sequence[BoundOperation[Any]]) -> list[Any]:
         """Submit operations of different prepared statements as a batch, in order.
 
-        The batch is not atomic; for that, use `transact`.
+        Operations of other sessions may run in between; `submit_write_batch` prevents that for writes.
 
         Parameters
         ----------
@@ -370,38 +373,51 @@ class Session:
         desk = TransactionDesk(self._desk, checked_timeout(timeout_s, self._desk.timeout_s))
         return SerializableTransaction(desk, self.table)
 
-    def transaction(self) -> Transaction:
-        """Begin a `Transaction`: writes that take effect together, at one log position.
+    def write_batch(self) -> WriteBatch:
+        """Begin a `WriteBatch`: writes on any tables that are sent together when the ``with`` block ends.
+
+        The writes execute in order at one log position, so no read sees some of them without the others. If
+        the block raises an exception or a statement is invalid, nothing is written.
+
+        A write batch does not roll back. If a row is rejected, for example by a duplicate key or an overflow,
+        all other rows are still written. For all-or-nothing writes, or writes that depend on reads, use
+        `run_transaction`.
+
+        ``transaction`` is an alias of this method.
 
         Examples
         --------
         >>> import crescando
-        >>> from crescando import col
         >>> with crescando.open() as store:
-        ...     accounts = store.create_table("accounts", like={"id": [1], "euro": [0]}, primary_key="id")
-        ...     _ = accounts.insert([{"id": 1, "euro": 50}, {"id": 2, "euro": 0}])
-        ...     with store.transaction() as transfer:
-        ...         table = transfer.table("accounts")
-        ...         paid = table.update(col("id") == 1, {"euro": col("euro") - 20})
-        ...         got = table.update(col("id") == 2, {"euro": col("euro") + 20})
-        ...     [each.affected for each in transfer.handle.result()]
-        ...     accounts.select(order_by=["id"]).rows()
+        ...     seen = store.create_table("seen", like={"sensor": [1], "value": [0]}, primary_key="sensor")
+        ...     offline = store.create_table("offline", like={"sensor": [1]}, primary_key="sensor")
+        ...     _ = offline.insert({"sensor": 7})
+        ...     with store.write_batch() as batch:
+        ...         _ = batch.table("seen").upsert({"sensor": 7, "value": 21})
+        ...         _ = batch.table("offline").delete("sensor = 7")
+        ...     [each.affected for each in batch.handle.result()]
+        ...     seen.count(), offline.count()
         [1, 1]
-        [(1, 30), (2, 20)]
+        (1, 0)
         """
-        return Transaction(self._desk, self.table)
+        return WriteBatch(self._desk, self.table)
 
-    def transact(self, operations: Sequence[BoundOperation[WriteHandle]]) -> TransactionHandle:
-        """Submit prepared writes as one transaction and return its handle.
+    def submit_write_batch(self, operations: Sequence[BoundOperation[WriteHandle]]) -> WriteBatchHandle:
+        """Submit prepared writes as one write batch and return its handle; see `write_batch`.
+
+        ``transact`` is an alias of this method.
 
         Parameters
         ----------
         operations : sequence of BoundOperation
             Results of ``prepared.bind(params)``, on any tables.
         """
-        with self.transaction() as transaction:
-            transaction.extend(operations)
-        return transaction.handle
+        with self.write_batch() as batch:
+            batch.extend(operations)
+        return batch.handle
+
+    transaction = write_batch
+    transact = submit_write_batch
 
     # Atomic loads.
     def begin_load(

@@ -1,8 +1,8 @@
-"""Transactions: several writes, on any tables, at one log position.
+"""Write batches: several writes, on any tables, at one log position.
 
 Each write is validated when it is added, and all are sent as one message when the block ends. Reads are
 rejected because that message cannot pause for the client. If a schema has changed in the meantime,
-nothing is applied, and the whole transaction is rebound and resent once.
+nothing is applied, and the whole write batch is rebound and resent once.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from typing import Any, Self, TypeVar
 from crescando.client.binder.sizes import checked_size
 from crescando.client.execution.backend import Flight
 from crescando.client.execution.dispatcher import Catalog, Desk, Source
-from crescando.client.execution.handles import TransactionHandle, WriteHandle
+from crescando.client.execution.handles import WriteBatchHandle, WriteHandle
 from crescando.client.execution.inserts import ROWS_MAX
 from crescando.client.futures.waiting import Steps
 from crescando.client.prepared import BoundOperation, submit_many
@@ -31,7 +31,7 @@ V = TypeVar("V")
 _EMPTY = "it contains no writes"
 
 ROWS_TOGETHER = 8 * ROWS_MAX
-"""Rows that one transaction may insert: every owner executes all of them at once."""
+"""Rows that one write batch may insert: every owner executes all of them at once."""
 
 
 class Draft(Desk):
@@ -73,7 +73,7 @@ class Draft(Desk):
         if self._flight is None:
             if not self._ended:
                 raise StatementError(
-                    "the transaction is sent when its block ends; read its results after the with block"
+                    "the write batch is sent when its block ends; read its results after the with block"
                 )
             raise RefusedError(f"nothing was sent: {self._ended}")
         return self._flight
@@ -97,17 +97,17 @@ class Draft(Desk):
                 handle._mark_read()  # The caller sees the exception that ended the block.
         return handles
 
-    def handle(self, writes: Sequence[WriteHandle]) -> TransactionHandle:
+    def handle(self, writes: Sequence[WriteHandle]) -> WriteBatchHandle:
         """Everything on its way; raises as `flight`, but if there was nothing to send."""
         if self._ended == _EMPTY:
-            return TransactionHandle(self._home, None, ())
-        return TransactionHandle(self._home, self.flight, writes)
+            return WriteBatchHandle(self._home, None, ())
+        return WriteBatchHandle(self._home, self.flight, writes)
 
     def check_usable(self) -> None:
         """Refuse new work on a closed session, and behind the end of the block."""
         self._home.check_usable()
         if self._ended:
-            raise StatementError("the transaction's block has ended; begin another one")
+            raise StatementError("the write batch's block has ended; begin another one")
 
     def send(
         self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
@@ -117,20 +117,20 @@ class Draft(Desk):
         Raises
         ------
         StatementError
-            For a read, and beyond what one transaction may hold; then none of them is kept.
+            For a read, and beyond what one write batch may hold; then none of them is kept.
         """
         self.check_usable()
         if any(request.shape.kind is Kind.READ for request in requests):
             raise StatementError(
-                "transaction() can contain writes only; use run_transaction() to read and write"
+                "write_batch() can contain writes only; use run_transaction() to read and write"
             )
         first = len(self._requests)
         if first + len(requests) > STEPS_MAX:
-            raise StatementError(f"a transaction can contain at most {STEPS_MAX} writes")
+            raise StatementError(f"a write batch can contain at most {STEPS_MAX} writes")
         n_rows = sum(map(rows_of, [*self._requests, *requests]))
         if n_rows > ROWS_TOGETHER:
             raise StatementError(
-                f"a transaction can insert at most {ROWS_TOGETHER} rows, not {n_rows}; "
+                f"a write batch can insert at most {ROWS_TOGETHER} rows, not {n_rows}; "
                 "use begin_load() for more"
             )
         self._requests += requests
@@ -153,7 +153,7 @@ class Draft(Desk):
         self.check_usable()
         self._ended = _EMPTY
         if self._requests:
-            self._ended = "submitting the transaction failed"
+            self._ended = "submitting the write batch failed"
             whole = checked_size(together(self._requests), self._home.backend.request_bytes_max)
             self._flight = self._home.send_one(whole, _Writes(self._sources), self._inputs)
 
@@ -164,7 +164,7 @@ class Draft(Desk):
 
 @dataclass(frozen=True, slots=True)
 class _Writes:
-    """The `Source` of a transaction."""
+    """The `Source` of a write batch."""
 
     sources: Sequence[Source]
 
@@ -178,18 +178,18 @@ class _Writes:
 
 
 class StepFlight:
-    """One write of a transaction, on its way with the others."""
+    """One write of a write batch, on its way with the others."""
 
     __slots__ = ("_draft", "_step")
 
     def __init__(self, draft: Draft, step: int) -> None:
-        # It is no operation of its own: everything is asked of the transaction's.
+        # It is no operation of its own: everything is asked of the write batch's.
         self._draft = draft
         self._step = step
 
     @property
     def number(self) -> int:
-        """The session's number of the transaction; 0 before it is sent."""
+        """The session's number of the write batch; 0 before it is sent."""
         return self._draft.number
 
     def is_done(self) -> bool:
@@ -197,27 +197,29 @@ class StepFlight:
         return self._draft.is_done
 
     def taken(self) -> None:
-        """Nothing: its outcome is a part of the transaction's."""
+        """Nothing: its outcome is a part of the write batch's."""
 
     def outcome_steps(self) -> Steps[Any]:
-        """Wait for the transaction; give what this write of it did."""
+        """Wait for the write batch; give what this write of it did."""
         whole: WriteOutcome = yield from self._draft.flight.outcome_steps()
         counts = tuple(count for count in whole.counts if count.step == self._step)
         return WriteOutcome(whole.position, counts)
 
     def stable_steps(self) -> Steps[None]:
-        """Wait until every correct replica has the transaction."""
+        """Wait until every correct replica has the write batch."""
         yield from self._draft.flight.stable_steps()
 
 
-class Transaction:
-    """Writes that take effect together, returned by `Session.transaction`.
+class WriteBatch:
+    """Writes that execute at one log position, returned by `Session.write_batch`.
 
     Use it in a ``with`` block. The writes are sent when the block ends, or discarded if it raises. A
-    transaction cannot read; express conditions in the predicates of its writes.
+    write batch cannot read; express conditions in the predicates of its writes.
 
     There is no rollback after sending: a rejected row keeps its values while all other rows are written.
-    Call ``transaction.handle.result()`` to detect this.
+    Call ``batch.handle.result()`` to detect this.
+
+    ``Transaction`` is an alias of this class.
     """
 
     def __init__(self, desk: Desk, find: Callable[[str], Table]) -> None:
@@ -226,7 +228,7 @@ class Transaction:
         self._writes: list[WriteHandle] = []
 
     def table(self, name: str) -> Table:
-        """Return a table whose writes belong to this transaction.
+        """Return a table whose writes belong to this write batch.
 
         The results of those writes are available only after the block ends.
 
@@ -239,7 +241,7 @@ class Transaction:
         return Table(self._draft, name)
 
     def add(self, operation: BoundOperation[WriteHandle]) -> WriteHandle:
-        """Add a prepared write and return its handle: ``transaction.add(prepared.bind(params))``."""
+        """Add a prepared write and return its handle: ``batch.add(prepared.bind(params))``."""
         return self.extend([operation])[0]
 
     def extend(self, operations: Sequence[BoundOperation[WriteHandle]]) -> list[WriteHandle]:
@@ -247,8 +249,8 @@ class Transaction:
         return submit_many(self._draft, operations)
 
     @property
-    def handle(self) -> TransactionHandle:
-        """The handle of the submitted transaction, which yields one result per write.
+    def handle(self) -> WriteBatchHandle:
+        """The handle of the submitted write batch, which yields one result per write.
 
         Raises
         ------
@@ -275,7 +277,10 @@ class Transaction:
             self._writes += self._draft.take_handles()
 
     def __repr__(self) -> str:
-        return f"<transaction {self._draft.number or 'not sent'}>"
+        return f"<write batch {self._draft.number or 'not sent'}>"
+
+
+Transaction = WriteBatch
 
 
 def together(requests: Sequence[Request]) -> Request:

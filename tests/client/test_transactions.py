@@ -1,4 +1,4 @@
-"""Transactions as programs write them: together or not at all, one result per write."""
+"""Write batches: sent together or not at all, with one result per write."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def test_a_block_is_one_message_and_each_write_has_its_result(
     session: Session, backend: EngineBackend
 ) -> None:
     before = backend.n_batches
-    with session.transaction() as both:
+    with session.write_batch() as both:
         flights = both.table("flights")
         first = flights.update("id < ?", "delay = delay + 10", (3,))
         second = flights.delete(col("delay") == 12, returning=["id"])
@@ -67,7 +67,7 @@ def test_a_block_is_one_message_and_each_write_has_its_result(
 
 def test_an_exception_in_the_block_sends_nothing(session: Session, backend: EngineBackend) -> None:
     before = backend.n_batches
-    never = session.transaction()
+    never = session.write_batch()
     handles = []
 
     def fail_within() -> None:
@@ -87,7 +87,7 @@ def test_an_exception_in_the_block_sends_nothing(session: Session, backend: Engi
 
 
 def test_reads_are_refused_with_the_reason(session: Session) -> None:
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.update("id = 1", {"delay": -1})
         for read in (flights.count, flights.select, flights.select_nowait, flights.prepare_select()):
@@ -98,7 +98,7 @@ def test_reads_are_refused_with_the_reason(session: Session) -> None:
 
 
 def test_nothing_is_known_or_added_at_the_wrong_time(session: Session) -> None:
-    writing = session.transaction()
+    writing = session.write_batch()
     with writing:
         handle = writing.table("flights").delete("id = 1")
         assert "not sent" in repr(writing)
@@ -115,7 +115,7 @@ def test_nothing_is_known_or_added_at_the_wrong_time(session: Session) -> None:
 
 
 def test_a_faulty_statement_raises_where_it_stands(session: Session) -> None:
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.delete("id = 1")
         with pytest.raises(errors.UnknownColumnError):
@@ -127,7 +127,7 @@ def test_a_faulty_statement_raises_where_it_stands(session: Session) -> None:
 
 def test_no_writes_are_no_message(session: Session, backend: EngineBackend) -> None:
     before = backend.n_batches
-    with session.transaction() as nothing:
+    with session.write_batch() as nothing:
         pass
     assert nothing.handle.result() == ()
     assert nothing.handle.position is None
@@ -136,7 +136,7 @@ def test_no_writes_are_no_message(session: Session, backend: EngineBackend) -> N
 
 
 def test_rejected_rows_are_told_and_the_others_written(session: Session) -> None:
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.insert([{"id": 3}, {"id": 60}])
         flights.update("id = 4", {"delay": 44})
@@ -151,20 +151,20 @@ def test_rejected_rows_are_told_and_the_others_written(session: Session) -> None
 def test_prepared_writes_are_added_or_transacted(session: Session) -> None:
     flights = session.table("flights")
     set_delay = flights.prepare_update("id = ?", "delay = ?")
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         writing.add(set_delay.bind((100, 1)))
         writing.extend([set_delay.bind((200, 2)), set_delay.bind((300, 3))])
     assert [each.affected for each in writing.handle.result()] == [1, 1, 1]
-    handle = session.transact([set_delay.bind((n, 9)) for n in range(5)])
+    handle = session.submit_write_batch([set_delay.bind((n, 9)) for n in range(5)])
     assert [each.affected for each in handle.result()] == [1] * 5
     assert (delays(session)[3], delays(session)[9]) == (300, 4)
     with pytest.raises(errors.StatementError, match="writes only"):
-        session.transact([flights.prepare_select().bind()])  # type: ignore[list-item]
+        session.submit_write_batch([flights.prepare_select().bind()])  # type: ignore[list-item]
 
 
 def test_a_changed_table_prepares_all_of_it_again(session: Session, backend: EngineBackend) -> None:
     backend.replace_table(FLIGHTS)
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.insert([{"id": 1, "delay": 1}])
         flights.update(None, {"delay": col("delay") + 1})
@@ -173,7 +173,7 @@ def test_a_changed_table_prepares_all_of_it_again(session: Session, backend: Eng
 
 
 def test_there_are_bounds(session: Session, monkeypatch: pytest.MonkeyPatch) -> None:
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         for n in range(STEPS_MAX):
             flights.update("id = ?", {"delay": n}, (n % 10,))
@@ -181,7 +181,7 @@ def test_there_are_bounds(session: Session, monkeypatch: pytest.MonkeyPatch) -> 
             flights.delete(None)
     assert len(writing.handle.result()) == STEPS_MAX
     monkeypatch.setattr(module, "ROWS_TOGETHER", 2 * ROWS_MAX)
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         flights = writing.table("flights")
         flights.insert({"id": list(range(100, 100 + ROWS_MAX + 1))})
         with pytest.raises(errors.StatementError, match="at most 16384 rows"):
@@ -203,8 +203,8 @@ def store() -> Iterator[crescando.Store]:
         yield opened
 
 
-def transfer(session: Session, source: int, target: int, amount: int) -> crescando.TransactionHandle:
-    with session.transaction() as moving:
+def transfer(session: Session, source: int, target: int, amount: int) -> crescando.WriteBatchHandle:
+    with session.write_batch() as moving:
         accounts: Table = moving.table("accounts")
         accounts.update("id = ?", "euro = euro - ?", (amount, source))
         accounts.update("id = ?", "euro = euro + ?", (amount, target))
@@ -277,7 +277,7 @@ def test_transfers_stay_whole_when_an_owner_dies_among_them() -> None:
 
 def test_event_loops_await_transactions(store: crescando.Store) -> None:
     async def run() -> list[int]:
-        with store.transaction() as writing:
+        with store.write_batch() as writing:
             writing.table("log").insert({"entry": [1, 2, 3]})
             writing.table("log").delete("entry = 2")
         results = await writing.handle
@@ -293,7 +293,7 @@ def test_a_dropped_table_refuses_the_whole(store: crescando.Store) -> None:
     session = store.session("late")
     session.table("brief")
     store.drop_table("brief")
-    with session.transaction() as writing:
+    with session.write_batch() as writing:
         writing.table("log").insert({"entry": 1})
         writing.table("brief").insert({"n": 1})
     with pytest.raises(errors.CrescandoError):

@@ -397,8 +397,11 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         return _checked(await super().wait(timeout_s), check)
 
 
-class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
-    """A submitted transaction, from `Transaction.handle`. Call `result` or await the handle."""
+class WriteBatchHandle(_Durable[tuple[WriteResult, ...]]):
+    """A submitted write batch, from `WriteBatch.handle`. Call `result` or await the handle.
+
+    ``TransactionHandle`` is an alias of this class.
+    """
 
     __slots__ = ("_desk", "_flight", "_writes")
 
@@ -409,12 +412,12 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
 
     @property
     def number(self) -> int:
-        """The transaction's sequence number in its session, or 0 if nothing was sent."""
+        """The write batch's sequence number in its session, or 0 if nothing was sent."""
         return 0 if self._flight is None else self._flight.number
 
     @property
     def position(self) -> int | None:
-        """The transaction's log position, or None until it is executed."""
+        """The write batch's log position, or None until it is executed."""
         return self._writes[0].position if self._writes else None
 
     def _mark_read(self) -> None:
@@ -432,13 +435,13 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
             yield from self._flight.stable_steps()
 
     def _name(self) -> str:
-        return f"transaction {self.number}"
+        return f"write batch {self.number}"
 
     def done(self) -> bool:
         return self._flight is None or self._flight.is_done()
 
     def result(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
-        """Block until the transaction is executed and return one `WriteResult` per write.
+        """Block until the write batch is executed and return one `WriteResult` per write.
 
         Parameters
         ----------
@@ -461,6 +464,9 @@ class TransactionHandle(_Durable[tuple[WriteResult, ...]]):
     async def wait(self, timeout_s: float | None = None, *, check: bool = True) -> tuple[WriteResult, ...]:
         """Like `result`, but awaitable."""
         return _each_checked(await super().wait(timeout_s), check)
+
+
+TransactionHandle = WriteBatchHandle
 
 
 def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:

@@ -1,0 +1,43 @@
+"""The declared types of what ``sql`` and ``sql_nowait`` return."""
+
+from __future__ import annotations
+
+from collections.abc import Generator
+from typing import TYPE_CHECKING, Any, Protocol
+
+from crescando.client.data.answer import Answer
+from crescando.client.execution.outcome import WriteResult
+
+if TYPE_CHECKING:
+    # The class of a result depends on the SQL string, which a type checker cannot read. A union would make
+    # every caller narrow it, so the checker sees one class with the members of both results.
+    class SqlResult(Answer, WriteResult, frozen=True):  # type: ignore[misc]  # Never instantiated.
+        """An `Answer`, a `WriteResult` or None, depending on the statement."""
+
+else:
+    SqlResult = Answer | WriteResult | None
+
+
+class SqlHandle(Protocol):
+    """A submitted SQL statement. Call `result` or await the handle."""
+
+    def result(self, timeout_s: float | None = None) -> SqlResult:
+        """Block until the statement completes, and return what `Session.sql` would.
+
+        If the timeout expires, `DeadlineError` is raised and the statement continues.
+        """
+        ...
+
+    async def wait(self, timeout_s: float | None = None) -> SqlResult:
+        """Like `result`, but awaitable."""
+        ...
+
+    def done(self) -> bool:
+        """Return whether the statement has completed, so that `result` will not block."""
+        ...
+
+    def cancel(self) -> None:
+        """Cancel the statement, unless it has completed or its write has been sent."""
+        ...
+
+    def __await__(self) -> Generator[Any, None, SqlResult]: ...
