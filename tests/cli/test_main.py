@@ -7,10 +7,10 @@ import json
 import subprocess
 import sys
 from dataclasses import replace
-from importlib.metadata import version
 
 import pytest
 
+import crescando
 from crescando.cli.main import _parser, main
 from crescando.demo import story
 from crescando.demo.checker import Verdict
@@ -158,4 +158,4 @@ def test_every_command_and_argument_has_help():
 def test_version_is_that_of_the_distribution(capsys):
     with pytest.raises(SystemExit, match="0"):
         main(["--version"])
-    assert capsys.readouterr().out == f"crescando {version('crescando')}\n"
+    assert capsys.readouterr().out == f"crescando {crescando.__version__}\n"
