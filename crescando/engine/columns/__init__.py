@@ -1,5 +1,5 @@
 """Column encodings and string dictionaries.
 
-Entry point: `encoded.Packed` and `dictionary.Pool`.
+Entry points: `encoded.EncodedColumn` and `dictionary.Dictionary`.
 Reading order: dtypes, string_heap, dictionary, encoded, frame_of_reference.
 """

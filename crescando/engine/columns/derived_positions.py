@@ -1,9 +1,7 @@
-"""Ring positions of stored rows that are worked out from their keys instead of being kept.
+"""A virtual column that computes rows' ring positions from their partition keys instead of storing them.
 
-Rules of the file: a key is never changed, and where it lies follows from it alone
-(`engine/statement/partition.py`),
-so positions take no memory where working them out costs little. Who asks gives rows, and gets
-what an array of all positions would hold.
+A key never changes and alone determines the position (`engine/statement/partition.py`), so a segment can
+save the memory wherever the computation is cheap.
 """
 
 from __future__ import annotations
@@ -20,29 +18,14 @@ U64 = NDArray[np.uint64]
 
 
 class Placing(NamedTuple):
-    """How rows of a table are placed.
-
-    Attributes
-    ----------
-    column_id : int
-        Of the partition key.
-    positions : callable
-        Gives the ring positions of key values, none of which is NULL.
-    """
+    """A table's partition key column, and the function from its non-NULL values to ring positions."""
 
     column_id: int
     positions: Callable[[NDArray[Any]], U64]
 
 
 class Placed(Packed):
-    """The ring positions of rows, by their keys.
-
-    Parameters
-    ----------
-    keys : Lane
-    positions : callable
-        See `Placing`.
-    """
+    """The ring positions of a segment's rows, computed from the key column on each access."""
 
     __slots__ = ("_keys", "_positions")
 
@@ -53,9 +36,9 @@ class Placed(Packed):
         self._positions = positions
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> U64:
-        """Give the positions of some rows."""
+        """Return the ring positions of the given rows."""
         return self._positions(self._keys[rows])
 
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give no arrays, as it has none of its own."""
+        """Return no arrays: this column stores nothing."""
         return []

@@ -1,12 +1,14 @@
-"""Strings as codes: pools of distinct texts, their order and translations between pools.
+"""Dictionary encoding of strings: interning, sort order, and translation of codes between dictionaries.
 
-Rules of the file: a pool never forgets or moves a code, it only grows; texts
-in one pool are distinct, so equal codes are equal strings over their full
-length ("" , "\\0" and "a\\0" are three strings). Texts lie in one heap of bytes
-and become Python objects only where one is asked for. Order is by bytes, which
-for UTF-8 is the order of code points, as Python compares. Several threads may
-read a pool that does not grow: what is worked out for a reader is worked out
-whole and put in place at once, so that two who do it do no harm.
+Strings are stored in one byte heap and become Python objects only on request. They are ordered bytewise,
+which for UTF-8 is code point order, as in Python.
+
+Invariants:
+
+- A dictionary only grows, and a code never changes its meaning.
+- Its strings are distinct over their full length, including zero bytes, so equal codes mean equal strings.
+- Several threads may read a dictionary while it does not grow. Lazily built structures are published only
+  when complete, so a race merely builds them twice.
 """
 
 from __future__ import annotations
@@ -53,51 +55,46 @@ CODES_MAX = (1 << 31) - 1
 """Codes are int32."""
 
 DECODED_MAX = 4_096
-"""A pool of so few texts keeps them as Python objects, once they were asked for; larger ones have
-their borders in groups."""
+"""Up to this many strings, a dictionary caches them as Python objects. Larger ones group their offsets."""
 
 _COPY_BYTES = 1 << 20
-"""A pool is rebuilt in steps of about this size, which bounds temporary memory."""
+"""A dictionary is rebuilt in steps of about this size, which bounds temporary memory."""
 
 _FULL = 5
-"""So many sixths of the hash table's slots are used before it is made larger."""
+"""The hash table's maximum load factor, in sixths."""
 
 _SLOTS_MIN = 8
 
 
 def hash_texts(heap: U8, starts: I64, lengths: I64) -> U64:
-    """Give the hash by which pools find texts."""
+    """Return the hashes under which dictionaries store strings."""
     return kernels.selected(fingerprint_slices)(heap, starts, lengths)
 
 
 def _code_bits(table: U32) -> int:
-    """Give how many bits of a slot are the code's, which is below the number of slots."""
+    """Return the number of bits that a slot reserves for the code, which is below the slot count."""
     return len(table).bit_length()
 
 
 class _Sorted(NamedTuple):
-    """The order of a pool's texts: codes in it, each one's first bytes as a number."""
+    """The codes sorted by string, and the first eight bytes of each string as an integer."""
 
     order: I32
     prefixes: U64
 
 
-# What a pool begins with: constants have pools of their own.
+# Shared initial values, because every string constant gets a dictionary of its own.
 _NO_BYTES: U8 = np.zeros(0, np.uint8)
 _NO_RANKS: I32 = np.zeros(0, np.int32)
 _NOT_SORTED = _Sorted(np.zeros(0, np.int32), np.zeros(0, np.uint64))
 
 
 class Pool:
-    """A growing list of distinct texts; a text's index is its code.
+    """An append-only list of distinct strings, in which a string's index is its code.
 
-    Parameters
-    ----------
-    texts : iterable of str or bytes
-        The first ones; an empty pool begins with the empty text, since rows
-        that are NULL carry code 0, which must exist.
-    binary : bool
-        Whether texts are bytes; given by `texts` if there are any.
+    Without initial `strings` it starts with the empty string, because NULL rows carry code 0, which must
+    exist.
+    `binary` selects bytes instead of UTF-8 strings; initial strings override it.
     """
 
     __slots__ = (
@@ -133,7 +130,7 @@ class Pool:
         if len(first):
             self.intern_texts(first)
         else:
-            # The empty text is hashed when something is looked up, which often never happens.
+            # The empty string is not hashed until the first lookup, which often never comes.
             self._n_texts, self._offsets = 1, np.zeros(2, np.uint32)
 
     def __len__(self) -> int:
@@ -141,12 +138,12 @@ class Pool:
 
     @property
     def texts(self) -> Texts:
-        """All texts by code, as they are now."""
+        """The current strings, indexed by code."""
         if self._texts is not None:
             return self._texts
         heap = self._heap[: self._end]
         if self._offsets.dtype == np.uint8:
-            # Not kept, as it takes several times as much.
+            # Not cached, because plain offsets take several times as much memory as grouped ones.
             _, lengths = self._slices(np.arange(self._n_texts))
             return Texts(heap, offsets_of(lengths), self.binary)
         self._texts = Texts(heap, self._offsets[: self._n_texts + 1], self.binary)
@@ -154,7 +151,7 @@ class Pool:
 
     @property
     def _end(self) -> int:
-        """Where in the heap the next text will begin."""
+        """The heap offset of the next new string."""
         return self._start(self._n_texts)
 
     def _start(self, code: int) -> int:
@@ -170,7 +167,7 @@ class Pool:
         return Texts(self._heap[start:stop].copy(), np.array((0, stop - start), np.uint32), self.binary)
 
     def take(self, codes: NDArray[Any]) -> Texts:
-        """Give the texts of some codes, copied."""
+        """Return a copy of the strings with the given codes."""
         if self._texts is not None or self._offsets.dtype != np.uint8:
             return self.texts.take(codes)
         places = np.ascontiguousarray(codes, np.int64)
@@ -178,21 +175,21 @@ class Pool:
         return Texts(heap, narrowed(borders), self.binary)
 
     def slices(self, codes: NDArray[Any]) -> tuple[U8, I64, I64]:
-        """Give the bytes of all texts, and where some of these begin and how long they are."""
+        """Return the heap, and the starts and lengths of the strings with the given codes."""
         return self._heap, *self._slices(codes)
 
     def add_lengths(self, weight: I64, codes: I32) -> None:
-        """Add what texts take, in bytes, to what is given for each code; of none where it is below 0."""
+        """Add the byte length of each code's string to `sizes`, in place. Negative codes add nothing."""
         kernels.selected(add_lengths)(weight, self._offsets, codes)
 
     @property
     def text_bytes(self) -> int:
-        """What the texts alone would take, each with where it begins."""
+        """The size of the strings alone, with a four-byte offset each."""
         return self._end + 4 * self._n_texts
 
     @property
     def n_bytes(self) -> int:
-        """What the pool takes in memory: texts, hash table and order as far as they are used."""
+        """The memory in use by the strings, the hash table and the sort order."""
         n = self._n_texts
         is_grouped = self._offsets.itemsize == 1
         used = self._end + (group_bytes(n) if is_grouped else n * self._offsets.itemsize)
@@ -200,24 +197,20 @@ class Pool:
         return used + self._table.nbytes + order.nbytes + prefixes.nbytes + self._ranks.nbytes
 
     def expect(self, n_more: int) -> None:
-        """Make room in the hash table for about so many texts more, instead of little by little."""
+        """Size the hash table for about `n_more` new strings, to avoid repeated growth."""
         wanted, held = self._n_texts + n_more, len(self._table)
         if 6 * wanted > _FULL * held:
-            # Twice as large at least, so that a text is placed anew once, on average.
+            # At least double, so that a string is rehashed once on average.
             self._resize(max(_size_for_about(wanted), 2 * held if held > _SLOTS_MIN else 0))
 
     def intern(self, texts: Iterable[Any]) -> NDArray[Any]:
-        """Give the code of each text, adding those that are new.
-
-        Raises
-        ------
-        TypeMismatchError
-            If a text is not Unicode (a lone surrogate).
+        """Return the code of each Python string, adding new ones. A lone surrogate raises
+        `TypeMismatchError`.
         """
         return self.intern_texts(Texts.of(texts))
 
     def intern_texts(self, texts: Texts) -> NDArray[Any]:
-        """Give the code of each text of a list, adding those that are new."""
+        """Return the code of each string in an array, adding new ones."""
         if len(texts) == 0:
             return np.zeros(0, np.int32)
         self._check_kind(texts)
@@ -225,7 +218,7 @@ class Pool:
         return self._intern(texts.heap, starts, lengths, hash_texts(texts.heap, starts, lengths))
 
     def begin_with(self, texts: Texts) -> NDArray[Any]:
-        """Take the only text of a list for the empty one that a new pool has; gives its code."""
+        """Replace a new dictionary's empty string by the only element of `strings`, and return its code."""
         self._check_kind(texts)
         start, stop = texts.offsets.tolist()
         self.longest = length = stop - start
@@ -235,7 +228,7 @@ class Pool:
         return np.zeros(1, np.int32)
 
     def intern_some(self, texts: Texts, places: NDArray[Any]) -> NDArray[Any]:
-        """Give the codes of some texts of a list, adding those that are new."""
+        """Return the codes of the strings at `indices` of an array, adding new ones."""
         if len(places) == 0:
             return np.zeros(0, np.int32)
         self._check_kind(texts)
@@ -244,13 +237,12 @@ class Pool:
         return self._intern(texts.heap, starts, lengths, hash_texts(texts.heap, starts, lengths))
 
     def intern_from(self, source: Pool, codes: NDArray[Any]) -> NDArray[Any]:
-        """Give our codes of texts that another pool has under some codes, adding those that are new."""
+        """Translate codes of `source` into codes of this dictionary, adding new strings."""
         self._check_kind(source)
         starts, lengths = source._slices(codes)
         return self._intern(source._heap, starts, lengths, hash_texts(source._heap, starts, lengths))
 
     def _slices(self, codes: NDArray[Any]) -> tuple[I64, I64]:
-        """Give starts and lengths of some texts."""
         return kernels.selected(slices_of)(self._offsets, np.ascontiguousarray(codes, np.int64))
 
     def _intern(self, heap: U8, starts: I64, lengths: I64, hashes: U64) -> NDArray[Any]:
@@ -294,7 +286,7 @@ class Pool:
             self._widen(n - done)
 
     def _make_room(self, lengths: I64) -> int:
-        """Make room for texts that may all be new; gives where the first one will begin."""
+        """Reserve heap and offsets for strings that may all be new; return the heap offset of the first."""
         first, n = self._n_texts, self._n_texts + len(lengths)
         begin = self._end
         end = begin + int(lengths.sum())
@@ -315,7 +307,7 @@ class Pool:
         return begin
 
     def _regroup(self, in_groups: bool) -> None:
-        """Write the borders of all texts in groups, or as plain offsets."""
+        """Rewrite the offsets in the grouped or the plain layout; see `kernels.string_offsets`."""
         _, lengths = self._slices(np.arange(self._n_texts))
         if in_groups:
             self._offsets = np.zeros(group_bytes(self._n_texts), np.uint8)
@@ -324,7 +316,7 @@ class Pool:
             self._offsets = offsets_of(lengths)
 
     def find(self, text: Text) -> int:
-        """Give a text's code, or -1."""
+        """Return a string's code, or -1."""
         if isinstance(text, str) and not self.binary and text.isascii():
             heap = np.frombuffer(text.encode(), np.uint8)
             starts, lengths = np.zeros(1, np.int64), np.array((len(heap),), np.int64)
@@ -337,7 +329,7 @@ class Pool:
         return code if code >= 0 else int(self.intern((text,))[0])
 
     def find_texts(self, texts: Texts) -> I64:
-        """Give the code of each text of a list, or -1."""
+        """Return the code of each string in an array, or -1."""
         if len(texts) == 0:
             return np.zeros(0, np.int64)
         self._check_kind(texts)
@@ -345,24 +337,18 @@ class Pool:
         return self._find(texts.heap, starts, lengths, hash_texts(texts.heap, starts, lengths))
 
     def decode(self, codes: NDArray[Any]) -> list[Any]:
-        """Give the texts of some codes as Python objects."""
+        """Return the strings with the given codes as Python objects."""
         if self._n_texts <= DECODED_MAX:
             known = self.texts.to_list()
             return [known[code] for code in codes.tolist()]
         return self.take(codes).to_list()
 
     def bytes_of(self, codes: NDArray[Any]) -> int:
-        """Give what some texts weigh."""
+        """Return the total byte length of the strings with the given codes."""
         return int(self._slices(codes)[1].sum())
 
     def rebuilt(self, codes: I64) -> Pool:
-        """Give a pool of some texts only; text ``codes[i]`` gets code i.
-
-        Parameters
-        ----------
-        codes : ndarray of int64
-            Ascending, at least one.
-        """
+        """Return a new dictionary that maps ``codes[i]`` to i. `codes` is sorted and not empty."""
         pool = Pool(binary=self.binary)
         pool._n_texts = 0
         pool._append(self._heap, *self._slices(codes))
@@ -381,7 +367,7 @@ class Pool:
         return found
 
     def _append(self, heap: U8, starts: I64, lengths: I64) -> None:
-        """Add texts that are new and distinct."""
+        """Append strings that are known to be new and distinct, without hashing them."""
         first, begin = self._n_texts, self._make_room(lengths)
         cuts, at = np.flatnonzero(np.diff(np.cumsum(lengths) // _COPY_BYTES)) + 1, begin
         for some in zip(np.split(starts, cuts), np.split(lengths, cuts), strict=True):
@@ -398,12 +384,12 @@ class Pool:
             self._widen(0)
 
     def _widen(self, n_more: int) -> None:
-        """Make a larger hash table; `n_more` texts are still to be looked up."""
+        """Rebuild the hash table with room for some of the `n_more` strings that remain to be interned."""
         n = self._n_texts
         self._resize(_size_for(n + min(n_more, n + 16)))
 
     def _resize(self, size: int) -> None:
-        """Make a hash table of so many slots, and put all texts into it."""
+        """Rebuild the hash table with `size` slots."""
         n = self._n_texts
         table = np.zeros(size, np.uint32)
         hashes = hash_texts(self._heap, *self._slices(np.arange(n)))
@@ -412,7 +398,7 @@ class Pool:
         self._n_placed = n
 
     def ranks(self) -> I32:
-        """Give each code's place in code point order; shape (len(self),), not to be changed."""
+        """Return each code's rank in sort order. The caller must not modify the array."""
         order, ranks = self.order(), self._ranks
         if len(ranks) < len(order):
             ranks = np.empty(len(order), np.int32)
@@ -421,11 +407,11 @@ class Pool:
         return ranks
 
     def order(self) -> I32:
-        """Give the codes in the order of their texts; not to be changed."""
+        """Return the codes sorted by string. The caller must not modify the array."""
         return self._sort().order
 
     def _sort(self) -> _Sorted:
-        """Merge the texts that are new since the last time into the order."""
+        """Merge the strings added since the last call into the sort order."""
         known, n = self._sorted, self._n_texts
         done = len(known.order)
         if done == n:
@@ -445,7 +431,6 @@ class Pool:
     def _search(
         self, known: _Sorted, heap: U8, starts: I64, lengths: I64, as_prefix: NDArray[np.bool_]
     ) -> tuple[I64, I64]:
-        """Give how many texts of an order lie below each slice of a heap, and how many not above it."""
         return kernels.selected(search_order)(
             self._heap, self._offsets, *known, heap, starts, lengths, as_prefix
         )
@@ -453,38 +438,27 @@ class Pool:
     def spans_of(
         self, texts: Texts, starts: I64, lengths: I64, as_prefix: NDArray[np.bool_]
     ) -> tuple[I64, I64]:
-        """Find where slices of a list lie among our texts in order.
+        """Return the ranks ``low:high`` of the strings that equal each slice of ``strings.heap``.
 
-        Parameters
-        ----------
-        texts : Texts
-        starts, lengths : ndarray of int64, shape (n,)
-            Slices of its heap.
-        as_prefix : ndarray of bool, shape (n,)
-
-        Returns
-        -------
-        low, high : ndarray of int64, shape (n,)
-            Texts of the ranks ``low:high`` are equal to the slice or, where `as_prefix`, begin with it.
+        Where `as_prefix` is set, they are the strings that start with the slice.
         """
         self._check_kind(texts)
         return self._search(self._sort(), texts.heap, starts, lengths, as_prefix)
 
     def places_of(self, texts: Texts) -> I64:
-        """Give the place of each text of a list among ours.
+        """Return for each string a key that orders it relative to this dictionary's strings.
 
-        The place of a text that we have is ``2 * rank + 1``; of another text the
-        even number between its neighbours.
+        A present string gets ``2 * rank + 1``, and an absent one the even number between its neighbours.
         """
         low, high = self.spans_of(texts, texts.starts, texts.lengths, np.zeros(len(texts), np.bool_))
         return low + high
 
     def codes_in(self, other: Pool) -> I64:
-        """Give for each of our codes the code of the same text in `other`, or -1."""
+        """Return for each code the code of the same string in `other`, or -1."""
         return self._translated(other, False)
 
     def places_in(self, other: Pool) -> I64:
-        """Give for each of our codes its place among the texts of `other`; see `places_of`."""
+        """Return for each code its string's order key in `other`; see `order_keys_of`."""
         return self._translated(other, True)
 
     def _translated(self, other: Pool, ordered: bool) -> I64:
@@ -494,8 +468,8 @@ class Pool:
             return found[3]
         other._check_kind(self)
         codes = other.places_of(self.texts) if ordered else other.find_texts(self.texts)
-        # Most translated pools (constants, computed texts) die with the cycle; a
-        # table's own pool may be translated too and must not hoard the others.
+        # Bound the cache, or a table's long-lived dictionary would keep alive the short-lived ones of
+        # constants and computed strings.
         if len(self._translations) >= 4:
             self._translations.clear()
         self._translations[key] = (other, len(self), len(other), codes)
@@ -503,19 +477,19 @@ class Pool:
 
 
 def _size_for(n_texts: int) -> int:
-    """Give how many slots the hash table of so many texts gets."""
+    """Return the slot count for a hash table that should have room to grow."""
     return max(9 * n_texts // 5, _SLOTS_MIN)
 
 
 def _size_for_about(n_texts: int) -> int:
-    """Give how many slots are enough for so many texts, and for a few more than that."""
+    """Return the slot count that just suffices for an estimated number of strings."""
     return max(5 * n_texts // 4, _SLOTS_MIN)
 
 
 def unify_order(
     left: Pool, left_codes: NDArray[Any], right: Pool, right_codes: NDArray[Any]
 ) -> tuple[I64, I64]:
-    """Give numbers for two lists of codes that compare as their texts do."""
+    """Map codes of two dictionaries to integers, so that left and right compare as their strings do."""
     if left is right:
         ranks = left.ranks()
         return ranks[left_codes].astype(np.int64), ranks[right_codes].astype(np.int64)
@@ -528,7 +502,7 @@ def unify_order(
 def unify_equality(
     left: Pool, left_codes: NDArray[Any], right: Pool, right_codes: NDArray[Any]
 ) -> tuple[NDArray[Any], NDArray[Any]]:
-    """Give numbers for two lists of codes that are equal where their texts are."""
+    """Map codes of two dictionaries to integers, so that left and right are equal where their strings are."""
     if left is right:
         return left_codes, right_codes
     if len(left) < len(right):

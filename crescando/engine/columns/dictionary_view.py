@@ -42,7 +42,7 @@ class PoolView(Pool):
         return super()._intern(heap, starts, lengths, hashes)
 
     def close(self) -> None:
-        """Leave the source the order and hash table that were built here, so that they are built once."""
+        """Pass any sort order and hash table built here to the source, which saves rebuilding them."""
         source, self._source = self._source, None
         if source is None:
             return

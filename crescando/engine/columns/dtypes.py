@@ -23,7 +23,4 @@ PHYSICAL: dict[DataType, np.dtype[Any]] = {
     DataType.TIMESTAMP_NTZ: np.dtype(np.int64),
     **{kind: np.dtype(np.int32 if kind.precision <= 9 else np.int64) for kind in DECIMALS},
 }
-"""How each type's values lie in memory.
-
-Strings and bytes: as dictionary codes; decimals: in units of their scale.
-"""
+"""Strings and bytes are stored as dictionary codes, and decimals as integer multiples of ``10**-scale``."""

@@ -1,14 +1,11 @@
-"""What a segment's column lies in if not in an array of its values.
+"""The interface of encoded columns, and the bit-packed Boolean column.
 
-Rules of the file: a packed lane is known by index as an array is, and gives values as the
-column's type has them; nobody else knows how they lie in memory. It is never changed in place where
-rows in use lie: who stores a value gets another lane, so that a still keeps the one that it has.
+A segment stores each column either as a plain NumPy array or as an `EncodedColumn`. Both are indexed by a
+slice
+or an array of rows and return decoded values, so readers need not know the encoding.
 
-Truth of a segment's rows, eight of them in a byte.
-
-Rules of the file: rows that are read together are unpacked together, into a byte each, as masks
-are everywhere else. Rows behind those in use share a byte with them: writing them leaves the
-others as they are.
+A segment snapshot shares its columns with the segment. Appending leaves the existing rows intact, but the
+segment must copy a shared column before it overwrites any of them.
 """
 
 from __future__ import annotations
@@ -25,13 +22,7 @@ from crescando.engine.kernels.packing import take_bits
 
 
 class Packed(ABC):
-    """Values of one column.
-
-    Attributes
-    ----------
-    dtype : dtype
-        What the values are given as.
-    """
+    """One column of a segment in a compact encoding; `dtype` is that of the decoded values."""
 
     __slots__ = ()
 
@@ -39,7 +30,7 @@ class Packed(ABC):
 
     @abstractmethod
     def __getitem__(self, rows: NDArray[Any] | slice) -> NDArray[Any]:
-        """Give the values of some rows, copied."""
+        """Return a decoded copy of the given rows."""
 
     def item(self, row: int) -> Any:
         """Return the value of one row as a Python number."""
@@ -47,15 +38,15 @@ class Packed(ABC):
 
     @abstractmethod
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give the arrays that it lies in, and how many bytes of each the first rows take."""
+        """Return each underlying array, with the number of its bytes that the first `n_rows` rows use."""
 
 
 Lane = NDArray[Any] | Packed
-"""What a column's values lie in."""
+"""The storage of one column: a plain array or an encoded column."""
 
 
 def lane_parts(lane: Lane, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-    """Give the arrays of any lane; see `Packed.parts`."""
+    """Return `EncodedColumn.buffers` for either kind of storage."""
     return [(lane, lane.itemsize * n_rows)] if isinstance(lane, np.ndarray) else lane.parts(n_rows)
 
 
@@ -63,12 +54,7 @@ U8 = NDArray[np.uint8]
 
 
 class Bits(Packed):
-    """One bit for every row of a segment, known by index as a mask is; the first row's is the lowest.
-
-    Attributes
-    ----------
-    packed : ndarray of uint8
-    """
+    """A Boolean column with one bit per row, least significant bit first. Reads return ordinary masks."""
 
     __slots__ = ("packed",)
 
@@ -79,11 +65,11 @@ class Bits(Packed):
 
     @staticmethod
     def of(capacity: int, is_set: bool) -> Bits:
-        """Give bits that are all set, or none of which is."""
+        """Return a column whose bits all equal `is_set`."""
         return Bits(np.full(-(-capacity // 8), 0xFF if is_set else 0, np.uint8))
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> Mask:
-        """Give the bits of some rows."""
+        """Return the bits of the given rows."""
         if not isinstance(rows, slice):
             return kernels.selected(take_bits)(self.packed, np.ascontiguousarray(rows, np.int64))
         start, stop, _ = rows.indices(8 * len(self.packed))
@@ -96,7 +82,9 @@ class Bits(Packed):
         return bool(self.packed.item(row >> 3) >> (row & 7) & 1)
 
     def put(self, rows: I64 | slice, values: Mask | None) -> None:
-        """Write the bits of some rows, or set them if no values are given."""
+        """Write the given rows' bits, or set them if `values` is None. Other bits of their bytes are
+        preserved.
+        """
         if not isinstance(rows, slice):
             held = self[rows]
             if not np.count_nonzero(~held if values is None else held != values):
@@ -112,5 +100,5 @@ class Bits(Packed):
         self.packed[first:stop] = np.packbits(whole, bitorder="little")
 
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give the array that it lies in; see `Packed.parts`."""
+        """Return the bitmap and its used size."""
         return [(self.packed, -(-n_rows // 8))]

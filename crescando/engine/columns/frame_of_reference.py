@@ -1,11 +1,12 @@
-"""Numbers of a segment in fewer bytes than their type has.
+"""Frame-of-reference encoding, which stores a numeric column in fewer bytes than its type has.
 
-Rules of the file: a value is ``base + scale * number`` for a narrower number, and is given
-as its type has it by whoever indexes: nobody else knows how it lies in memory. `base` and
-`scale` are chosen by the values that come first and say nothing about others: those
-that do not fit have the column written anew, in wider numbers at least, so that this
-happens a few times at most. Sums wrap round as numbers of the type do. Of floats it is the nearest one to
-a narrower number divided by a power of ten, bit by bit, which amounts of money are.
+A stored *number* stands for the value ``base + scale * number``, which wraps around as the column's type
+does.
+For float64 columns `scale` is negative and the value is ``number / -scale``; this suits amounts of money, and
+is used only if it reproduces every value bit for bit.
+
+The first values choose `base` and `scale`. If later ones do not fit, the column is re-encoded with a greater
+width or a finer scale, which can happen only a few times.
 """
 
 from __future__ import annotations
@@ -24,31 +25,25 @@ from crescando.engine.kernels.packing import divide, pack, pack_bytes, take_byte
 from crescando.schema import DataType
 
 Numbers = NDArray[Any]
-"""Of a signed integer type, shape (n,); or the lower bytes of such numbers, shape (n, width)."""
+"""Stored numbers: signed integers of shape (n,), or little-endian bytes of shape (n, width)."""
 
 _WIDTHS = (1, 2, 3, 4)
-"""Bytes that a number may take, of a type that has twice as many: to widen a column costs half as much as
-to probe it, or as much (measured), which a quarter of its memory is not worth."""
+"""The possible bytes per number, up to half the type's width. Decoding measured at 50 to 100% of the cost of
+probing a column, which is too much for saving only a quarter of its memory.
+"""
 
 _WHOLE = {1: np.int8, 2: np.int16, 4: np.int32}
-"""Numbers of three bytes lie in bytes."""
+"""The dtype for each width. Three-byte numbers have none and are stored as bytes."""
 
 _SCALES = (60_000_000, 1_000_000, 1_000, 1)
-"""Microseconds in what instants are mostly whole of; each divides the one before."""
+"""Timestamp scales: a minute, second, millisecond and microsecond. Each divides the previous one."""
 
 _DIVISORS = (-1, -10, -100, -1_000, -10_000)
-"""Scales of floats: what numbers are divided by, negated."""
+"""Float scales: negated divisors."""
 
 
 class Narrowed(Packed):
-    """Values of one column, known by index as an array's are.
-
-    Attributes
-    ----------
-    numbers : ndarray
-        `Numbers` of all rows.
-    base, scale : int
-    """
+    """A frame-of-reference encoded column."""
 
     __slots__ = ("base", "dtype", "numbers", "scale")
 
@@ -59,7 +54,7 @@ class Narrowed(Packed):
         self.dtype = dtype
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> NDArray[Any]:
-        """Give the values of some rows, copied."""
+        """Return a decoded copy of the given rows."""
         if isinstance(rows, slice) or self.numbers.ndim == 1:
             numbers = self.numbers[rows]
             values = np.empty(len(numbers), self.dtype)
@@ -98,7 +93,7 @@ class Narrowed(Packed):
         return True
 
     def widen(self, numbers: Numbers, into: NDArray[Any]) -> None:
-        """Write the values that some numbers stand for."""
+        """Decode stored numbers into an array of values."""
         if self.scale < 0:
             kernels.selected(divide)(_counted(numbers), -self.scale, into)
         elif numbers.ndim == 2:
@@ -108,19 +103,19 @@ class Narrowed(Packed):
 
     @property
     def width(self) -> int:
-        """How many bytes a number takes."""
+        """The bytes per stored number."""
         return self.numbers.strides[0]
 
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give the array that it lies in; see `Packed.parts`."""
+        """Return the array of numbers and its used size."""
         return [(self.numbers, self.width * n_rows)]
 
     def of(self, numbers: Numbers) -> Narrowed:
-        """Give other numbers of the same form."""
+        """Return a column of other numbers with the same base and scale."""
         return Narrowed(numbers, self.base, self.scale, self.dtype)
 
     def encode(self, values: NDArray[Any], valid: Mask | None) -> Numbers | None:
-        """Give values of the column's type as numbers, or None if one does not fit; any where not `valid`."""
+        """Encode values as stored numbers, or return None if a non-NULL one does not fit."""
         return _encode(values, valid, self.base, self.scale, self.width)
 
 
@@ -129,7 +124,7 @@ def _encode(values: NDArray[Any], valid: Mask | None, base: int, scale: int, wid
         values = values if valid is None else np.where(valid, values, 0.0)
         with np.errstate(invalid="ignore", over="ignore"):
             whole = np.rint(values * -scale).astype(np.int64)
-        # By their bits, since zeros have two signs and NaN is no number.
+        # Compare bits, which distinguishes the two zeros and rejects NaN.
         if not bool((_divided(whole, scale).view(np.int64) == values.view(np.int64)).all()):
             return None
         values, valid, scale = whole, None, 1
@@ -146,7 +141,7 @@ def _fresh(capacity: int, width: int) -> Numbers:
 
 
 def _counted(numbers: Numbers) -> NDArray[Any]:
-    """Give numbers as integers."""
+    """Return stored numbers as a one-dimensional integer array."""
     if numbers.ndim == 1:
         return numbers
     whole = np.empty(len(numbers), np.int64)
@@ -161,7 +156,7 @@ def _divided(numbers: NDArray[Any], scale: int) -> NDArray[np.float64]:
 
 
 def can_narrow(kind: DataType) -> bool:
-    """Say whether values of a type may lie in fewer bytes."""
+    """Return whether this encoding supports a type."""
     return kind in _WIDE or kind.is_decimal
 
 
@@ -177,7 +172,7 @@ _WIDE = (
 
 
 def unknown(kind: DataType, capacity: int) -> Narrowed:
-    """Give a lane for values of which nothing is known yet."""
+    """Return an uninitialised column in the narrowest encoding, for use until values arrive."""
     scale = _DIVISORS[0] if kind is DataType.FLOAT64 else 1
     return Narrowed(np.empty(capacity, np.int8), 0, scale, PHYSICAL[kind])
 
@@ -191,24 +186,11 @@ def narrow(
     held_valid: Mask | None,
     capacity: int,
 ) -> Narrowed | None:
-    """Give a form for the values that a column has and those that come, with the former in it.
+    """Choose an encoding that fits both the `existing` values and the incoming `values`, of which there are
+    some.
 
-    Parameters
-    ----------
-    kind : DataType
-    values, valid
-        Those that come, at least one.
-    before : Narrowed, or None
-        Of which form the column was, if values of it are held.
-    held, held_valid
-        Its rows so far, and which of them are not NULL.
-    capacity : int
-        Of the column.
-
-    Returns
-    -------
-    Narrowed or None
-        None if no narrower type holds them.
+    `previous` is the current encoding of the existing values, if any; its base is kept. Return a column of
+    `capacity` rows that contains only the existing values, or None if no narrower encoding fits.
     """
     if before is None:
         (base, scales), least = _form(kind, values, valid), 1
@@ -231,7 +213,7 @@ def narrow(
 
 
 def _form(kind: DataType, values: NDArray[Any], valid: Mask | None) -> tuple[int, tuple[int, ...]]:
-    """Give a base amid values, and the scales to be tried."""
+    """Return a base in the middle of the values' range, and the scales to try."""
     known = values if valid is None else values[valid]
     if len(known) == 0:
         return 0, (_DIVISORS[:1] if kind is DataType.FLOAT64 else (1,))

@@ -1,8 +1,7 @@
-"""Memory that is taken page by page, as it is written.
+"""Growable arrays whose unused capacity takes no physical memory.
 
-Rules of the file: an array with room for more than it holds must not cost what it
-has room for. The allocator hands out memory that was used before, every page of
-which is in memory already; so large arrays get a mapping of their own here.
+The allocator reuses memory whose pages are already resident, so a large array gets an anonymous mapping of
+its own, whose pages become resident only when written.
 """
 
 from __future__ import annotations
@@ -15,11 +14,12 @@ import numpy as np
 from numpy.typing import NDArray
 
 _OWN_BYTES = 1 << 17
-"""Smaller arrays come from the allocator: what they waste is little."""
+"""Smaller arrays come from the allocator, since they can waste little."""
 
 _HUGE_BYTES = 1 << 24
-"""Of which so much is expected is in large pages, where the system has them: texts that are taken
-from here and there are found faster, and an eighth at most is in memory in vain (measured)."""
+"""Arrays expected to reach this size request huge pages. Random access to strings is then faster, and at most
+an eighth of the memory is wasted (measured).
+"""
 
 _SPARE_BYTES = 1 << 22
 """Small arrays grow eightfold, up to this much unused capacity; larger ones double."""
@@ -46,21 +46,13 @@ def with_room(array: NDArray[Any], used: int, wanted: int) -> NDArray[Any]:
 
 
 def fresh_array(n: int, dtype: np.dtype[Any], n_expected: int) -> NDArray[Any]:
-    """Give an array of which nothing is in memory before it is written; it holds anything.
-
-    Parameters
-    ----------
-    n : int
-    dtype : dtype
-    n_expected : int
-        How many of its items will be written, as far as is known.
-    """
+    """Return an uninitialised array of `n` items, of which about `n_expected` will be written."""
     n_bytes = n * dtype.itemsize
     if n_bytes < _OWN_BYTES:
         return np.empty(n, dtype)
     try:
         pages = mmap.mmap(-1, n_bytes, access=mmap.ACCESS_COPY)
-    except (OSError, ValueError):  # Not every system has mappings that are nobody else's.
+    except (OSError, ValueError):  # Not every system supports private anonymous mappings.
         return np.empty(n, dtype)
     if n_expected * dtype.itemsize >= _HUGE_BYTES and hasattr(mmap, "MADV_HUGEPAGE"):
         # Only a hint: sandboxes and kernels without transparent huge pages refuse it.

@@ -34,7 +34,7 @@ class Runs(Packed):
         """Per run, the value of any of its rows minus ``step * row``."""
 
     def appended(self, n_rows: int, values: I64, capacity: int) -> Lane:
-        """Return a lane with values after the first `n_rows`; this one is unchanged."""
+        """Return the column with `values` appended after `n_rows` rows; this one is unchanged."""
         stop = n_rows + len(values)
         bases = values - self._step * np.arange(n_rows, stop)
         is_first = not n_rows or bases[0] != self._bases[-1]
@@ -46,12 +46,12 @@ class Runs(Packed):
         return plain
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I64:
-        """Return the values of some rows; a slice must have an end."""
+        """Return the values of the given rows; a slice must have an end."""
         at = np.arange(rows.start or 0, rows.stop) if isinstance(rows, slice) else rows.astype(np.int64)
         values: I64 = self._bases[self._starts.searchsorted(at, "right") - 1]
         values += self._step * at
         return values
 
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Return the arrays and their sizes; see `Packed.parts`."""
+        """Return the arrays of runs and their sizes."""
         return [(array, array.nbytes) for array in (self._starts, self._bases)]

@@ -1,8 +1,8 @@
-"""Numbers as whole units of ``10**-scale``: exact comparison, rescaling and rounding of arrays.
+"""Exact comparison, rescaling and rounding of fixed-point arrays.
 
-Rules of the file: everything is exact or correctly rounded, whatever the
-numbers; no intermediate result wraps. An integer is a number of scale 0. The
-scale of every array is one for all of its rows, and at most 18.
+A decimal is stored in *units*: as an integer multiple of ``10**-scale``. An integer has scale 0. All rows of
+an
+array share one scale, at most 18. Every result is exact or correctly rounded, and no intermediate overflows.
 """
 
 from __future__ import annotations
@@ -17,38 +17,28 @@ F64 = NDArray[np.float64]
 Mask = NDArray[np.bool_]
 
 UNITS_MAX = 10**18 - 1
-"""The greatest magnitude of a decimal, in its units."""
+"""The greatest magnitude of a decimal, in units."""
 
 POWERS = np.array([10**power for power in range(19)], np.int64)
-"""The powers of ten that int64 holds."""
+"""The powers of ten that fit int64."""
 
 _INT64_MAX = (1 << 63) - 1
 _TWO_63 = 9223372036854775808.0
 _EXACT = 1 << 53
-"""Every whole number up to this magnitude is a float64."""
+"""Every integer up to this magnitude is exactly representable as a float64."""
 
 _TINY = 2.0**-300
-"""Smaller floats lie beside 0 at any scale; larger ones are multiplied without underflow."""
+"""Smaller magnitudes are raised to this one, which has the same floor at any scale and cannot underflow."""
 
 _SPLITTER = float((1 << 27) + 1)
 
 
 def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask]:
-    """Give floats in units, rounded down, exactly.
+    """Compute ``floor(floats * 10**scale)`` exactly.
 
-    Parameters
-    ----------
-    floats : ndarray of float, shape (n,)
-    scale : int
-
-    Returns
-    -------
-    at : ndarray of int64
-        ``floor(floats * 10**scale)``; 0 where that is beyond int64.
-    cut : ndarray of bool
-        Whether the float lies above ``at``.
-    too_low, too_high : ndarray of bool
-        Whether it lies beyond int64; NaN is too high.
+    Return the result, and masks of the rows that were inexact, below int64 and above int64. NaN counts as
+    above,
+    and rows out of range yield 0.
     """
     wide = floats.astype(np.float64, copy=False)
     factor = float(10**scale)
@@ -64,7 +54,7 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
     bounded = np.where(tiny, np.copysign(_TINY, bounded), bounded)
     product = bounded * factor
     error = _product_error(bounded, factor, product)
-    # The exact product is `whole + more + rest + error`, the last two of them less than 1 together.
+    # The exact product is `whole + more + rest + error`, where the last two sum to less than 1 in magnitude.
     whole, more = np.rint(product), np.rint(error)
     rest, error = product - whole, error - more
     at = whole.astype(np.int64) + more.astype(np.int64) - (rest < -error)
@@ -72,7 +62,7 @@ def floor_units(floats: NDArray[Any], scale: int) -> tuple[I64, Mask, Mask, Mask
 
 
 def _product_error(left: F64, right: float, product: F64) -> F64:
-    """Give ``left * right - product`` exactly (Dekker 1971)."""
+    """Return ``left * right - product`` exactly (Dekker 1971)."""
     high = left * _SPLITTER
     high = high - (high - left)
     low = left - high
@@ -84,7 +74,7 @@ def _product_error(left: F64, right: float, product: F64) -> F64:
 
 
 def to_floats(units: NDArray[Any], scale: int) -> F64:
-    """Give the float64 nearest to each number."""
+    """Return the float64 nearest to each decimal."""
     if scale == 0:
         return units.astype(np.float64)
     divisor = 10**scale
@@ -96,7 +86,7 @@ def to_floats(units: NDArray[Any], scale: int) -> F64:
 
 
 def compare_floats(units: NDArray[Any], floats: NDArray[Any], scale: int) -> NDArray[np.int8]:
-    """Compare numbers with floats exactly: -1, 0 or 1 as the number is below, equal or above."""
+    """Compare decimals with floats exactly; return -1, 0 or 1 where the decimal is less, equal or greater."""
     whole = units.astype(np.int64, copy=False)
     at, cut, too_low, too_high = floor_units(floats, scale)
     same = whole == at
@@ -108,7 +98,7 @@ def compare_floats(units: NDArray[Any], floats: NDArray[Any], scale: int) -> NDA
 def compare_units(
     left: NDArray[Any], right: NDArray[Any], left_scale: int, right_scale: int
 ) -> NDArray[np.int8]:
-    """Compare numbers of two scales exactly: -1, 0 or 1 as `left` is below, equal or above."""
+    """Compare decimals of two scales exactly; return -1, 0 or 1 where `left` is less, equal or greater."""
     if left_scale > right_scale:
         return -compare_units(right, left, right_scale, left_scale)
     a, b = left.astype(np.int64, copy=False), right.astype(np.int64, copy=False)
@@ -118,7 +108,7 @@ def compare_units(
 
 
 def floor_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask]:
-    """Round numbers down to a smaller scale; gives them and whether anything was cut."""
+    """Round decimals down to a smaller scale; also return a mask of the inexact rows."""
     wide = units.astype(np.int64, copy=False)
     step = 10 ** (scale - target)
     floor: I64 = wide // step
@@ -126,7 +116,7 @@ def floor_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask]:
 
 
 def grow_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask, Mask]:
-    """Give numbers at a larger scale; 0 for those that are too low or too high for int64 there."""
+    """Convert decimals to a larger scale; also return masks of the rows below and above int64 (set to 0)."""
     wide = units.astype(np.int64, copy=False)
     factor = 10 ** (target - scale)
     limit = _INT64_MAX // factor
@@ -137,19 +127,13 @@ def grow_to(units: NDArray[Any], scale: int, target: int) -> tuple[I64, Mask, Ma
 
 
 def round_to(units: NDArray[Any], scale: int, target: NDArray[Any] | int) -> I64:
-    """Round numbers to a smaller scale (negative ones: to tens, hundreds …), ties away from zero.
+    """Round decimals of at most 18 digits to a smaller scale, with ties away from zero.
 
-    Parameters
-    ----------
-    units : ndarray of int64, shape (n,)
-        Of at most 18 digits.
-    scale : int
-    target : int or ndarray of int, shape (n,) or (1,)
-        At most `scale`.
+    `target` may differ by row. A negative one rounds to tens, hundreds and so on. The result is in its units.
     """
     wide = units.astype(np.int64, copy=False)
     steps = np.minimum(scale - np.asarray(target, np.int64), 19)
-    # A step of 10**19 is beyond int64, and beyond twice of any number: what it leaves is 0.
+    # A step of 10**19 overflows int64, but exceeds twice any decimal, so the result is 0.
     step = POWERS[np.minimum(steps, 18)]
     magnitude = np.abs(wide)
     rounded = np.where(steps > 18, 0, (magnitude + step // 2) // step)

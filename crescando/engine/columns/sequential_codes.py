@@ -1,11 +1,9 @@
-"""Codes of a segment's column in which nearly every row has a text that is new.
+"""A compact encoding for the dictionary codes of a string column whose values are nearly unique.
 
-Rules of the file: texts get their codes one after the other as rows come in, so that a row's
-code is mostly the one after the row before. Of those rows a bit is kept, and of 64 together the
-code before theirs (`engine/kernels/counting.py`): a fifth of a byte a row. Rows
-that are NULL say nothing and have any code that the pool has. Other rows, which are changed or
-have a text that was there before, are *odd* and listed; if they are many, the column does not
-lie like this any more.
+New strings get consecutive codes as rows arrive, so a row's code is usually its predecessor's plus one. The
+column stores one bit per row and a base code per 64 rows, about a fifth of a byte per row
+(`engine/kernels/sequential_codes.py`). Rows that repeat a string or were updated are listed as *exceptions*.
+With too many of these, the segment falls back to plain codes. NULL rows decode to an arbitrary valid code.
 """
 
 from __future__ import annotations
@@ -26,16 +24,16 @@ I32 = NDArray[np.int32]
 _WORD_ROWS = 64
 
 _FEW = 16
-"""One row in so many may be odd."""
+"""At most one row in this many may be an exception."""
 
 _SOME_ROWS = 1_024
-"""So many rows are looked at first, those in the middle."""
+"""This many rows from the middle are tried first, to reject unsuitable columns cheaply."""
 
 _NONE: I32 = np.zeros(0, np.int32)
 
 
 class Counted(Packed):
-    """Codes of one column, of rows that come one behind the other; made by `of`."""
+    """A column of sequential codes. Create it with `of`."""
 
     __slots__ = ("_bases", "_last", "_odd_codes", "_odd_rows", "_words")
 
@@ -45,13 +43,13 @@ class Counted(Packed):
         self._words = words
         self._bases = bases
         self._last = last
-        """The highest code that was counted up to."""
+        """The highest code appended so far."""
         self._odd_rows = rows
         self._odd_codes = codes
 
     @staticmethod
     def of(codes: NDArray[Any], valid: Mask | None, capacity: int) -> Counted | None:
-        """Give the lane of a column with its first codes in it, or None if they do not count up."""
+        """Encode a column's first codes, or return None if there would be too many exceptions."""
         n_words = -(-capacity // _WORD_ROWS)
         empty = Counted(np.empty(n_words, np.uint64), np.empty(n_words, np.int32), 0, _NONE, _NONE)
         start = max(len(codes) - _SOME_ROWS, 0) // 2
@@ -60,7 +58,7 @@ class Counted(Packed):
         return None if looked_at is None else empty.appended(0, codes, valid)
 
     def appended(self, n_rows: int, codes: NDArray[Any], valid: Mask | None) -> Counted | None:
-        """Give the lane with codes of rows behind those in use, or None if too many are odd."""
+        """Return the column with `codes` appended after `n_rows` rows, or None for too many exceptions."""
         codes = np.ascontiguousarray(codes, np.int32)
         mask = NO_MASK if valid is None else np.ascontiguousarray(valid)
         last, odd = kernels.selected(count_up)(codes, mask, n_rows, self._last, self._words, self._bases)
@@ -70,7 +68,7 @@ class Counted(Packed):
         return Counted(self._words, self._bases, last, rows, np.append(self._odd_codes, codes[odd - n_rows]))
 
     def changed(self, rows: I64, codes: NDArray[Any], valid: Mask | None, n_rows: int) -> Counted | None:
-        """Give the lane with other codes in some of the rows in use, or None if too many are odd."""
+        """Return the column with new codes in existing rows, or None if it has too many exceptions."""
         differs = self[rows] != codes
         if valid is not None:
             differs &= valid
@@ -86,7 +84,7 @@ class Counted(Packed):
         return Counted(self._words, self._bases, self._last, odd_rows, odd_codes)
 
     def __getitem__(self, rows: NDArray[Any] | slice) -> I32:
-        """Give the codes of some rows, copied."""
+        """Return a copy of the given rows' codes."""
         if not isinstance(rows, slice):
             wide = np.ascontiguousarray(rows, np.int64)
             return kernels.selected(take_counted)(
@@ -100,16 +98,10 @@ class Counted(Packed):
         return codes
 
     def find(self, keys: I64, start: int, stop: int) -> tuple[I64, I64]:
-        """Give the rows ``start:stop`` that have some codes, ascending, and the index of each one's code.
+        """Return the rows in ``start:stop`` whose code is in `keys`, ascending, and each code's index in
+        `keys`.
 
-        As codes count up, it is known where each one is, and compiled kernels need not look at each row.
-
-        Parameters
-        ----------
-        keys : ndarray of int64, shape (n,)
-            Ascending, none twice.
-        start, stop : int
-            Rows in use.
+        `keys` must be sorted and distinct. The compiled kernel uses binary search instead of a scan.
         """
         if stop <= start or not len(keys):
             return np.zeros(0, np.int64), np.zeros(0, np.int64)
@@ -126,7 +118,7 @@ class Counted(Packed):
         return rows[order], places[order]
 
     def parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give the arrays that it lies in; see `Packed.parts`."""
+        """Return the underlying arrays and their used sizes."""
         n_words = -(-n_rows // _WORD_ROWS)
         counted = [(array, array.itemsize * n_words) for array in (self._words, self._bases)]
         return [*counted, *((array, array.nbytes) for array in (self._odd_rows, self._odd_codes))]

@@ -1,9 +1,9 @@
-"""Order keys: every physical value as an ``int64`` that sorts as the value does.
+"""Order keys, which map stored numbers to int64 in the same order, and exact comparison across numeric types.
 
-Rules of the file: exactness. ``NaN = NaN`` and lies above ``+inf``; ``-0.0 =
-0.0``; integers, decimals and floats are compared as the numbers they are, never
-through a rounded copy. A comparison of a column with a constant becomes a closed
-interval of keys, which is all a predicate index needs to know.
+NaN equals NaN and exceeds +inf, and -0.0 equals 0.0. Integers, decimals and floats are compared by their
+exact
+values, never after rounding. A comparison of a column with a constant becomes a closed interval of order
+keys, which is all that a predicate index needs.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ KEY_MIN, KEY_MAX = -(1 << 63), (1 << 63) - 1
 
 
 def expand(starts: I64, counts: I64) -> I64:
-    """Return the ranges ``start:start + count``, end to end."""
+    """Return the concatenated ranges ``start:start + count``."""
     shifts: I64 = (starts + counts - counts.cumsum()).repeat(counts)
     return shifts + np.arange(len(shifts))
 
@@ -49,7 +49,7 @@ def order_keys(values: NDArray[Any]) -> I64:
 
 
 def less_than(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, right_scale: int = 0) -> Mask:
-    """Give where ``left < right`` for physical numbers of any types; decimals come with their scale."""
+    """Return ``left < right`` for stored numbers of any two types; the scales are those of decimals."""
     mask: Mask
     left_real, right_real = left.dtype.kind == "f", right.dtype.kind == "f"
     if left_real and right_real:
@@ -66,7 +66,7 @@ def less_than(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, righ
 
 
 def equal_to(left: NDArray[Any], right: NDArray[Any], left_scale: int = 0, right_scale: int = 0) -> Mask:
-    """Give where ``left = right`` for physical numbers of any types; decimals come with their scale."""
+    """Return ``left = right`` for stored numbers of any two types; the scales are those of decimals."""
     mask: Mask
     left_real, right_real = left.dtype.kind == "f", right.dtype.kind == "f"
     if left_real and right_real:
@@ -89,24 +89,11 @@ def key_intervals(
     column_scale: int = 0,
     constant_scale: int = 0,
 ) -> tuple[I64, I64]:
-    """Turn ``column op constant`` into closed intervals of the column's order keys.
+    """Convert ``column op constant`` into a closed interval of the column's order keys, for each constant.
 
-    Parameters
-    ----------
-    column_is_float : bool
-        Whether the column holds floats; otherwise whole numbers, decimals,
-        dates, timestamps or bools.
-    op : str
-        One of ``= < <= > >=``.
-    constants : ndarray, shape (n,)
-        Physical constants of any comparable type, none of them NULL.
-    column_scale, constant_scale : int
-        Of decimals; 0 for everything else.
-
-    Returns
-    -------
-    low, high : ndarray of int64, shape (n,)
-        The interval is empty where ``low > high``.
+    `op` is one of ``= < <= > >=``. The constants are non-NULL stored values of any comparable type. Scales
+    are 0
+    except for decimals. Return the lower and upper bounds; an interval is empty where ``low > high``.
     """
     if column_is_float:
         at, above, below = _locate_in_floats(constants, constant_scale)
@@ -135,7 +122,9 @@ def key_intervals(
 
 
 def _step(at: I64, move: Mask, by: int) -> tuple[I64, Mask]:
-    """Move some bounds by one key; those already at the end leave nothing."""
+    """Shift the bounds in `move` by one key; also return where that would overflow, leaving an empty
+    interval.
+    """
     end = KEY_MIN if by < 0 else KEY_MAX
     impossible = move & (at == end)
     return at + np.where(move & ~impossible, by, 0), impossible

@@ -1,9 +1,8 @@
-"""Texts as they lie in memory and travel: one heap of bytes and where each text begins.
+"""`StringArray`, the memory and wire format of a list of strings: one byte heap plus offsets.
 
-Rules of the file: a text is UTF-8, or any bytes if the list is *binary*; it
-becomes a Python object only when somebody asks for it, many at once where
-possible. Lists are immutable. Text that has no UTF-8 form (a lone surrogate)
-is refused here, where it would enter.
+Elements are UTF-8, or arbitrary bytes if the array is *binary*. They become Python objects only on request,
+in
+bulk where possible. A string without a UTF-8 encoding (a lone surrogate) is rejected on entry.
 """
 
 from __future__ import annotations
@@ -31,15 +30,9 @@ _NOTHING: U8 = np.zeros(0, np.uint8)
 
 
 class Texts(Sequence[Any]):
-    """A list of texts.
+    """An immutable list of strings, in which string i is ``heap[offsets[i]:offsets[i + 1]]``.
 
-    Parameters
-    ----------
-    heap : ndarray of uint8
-    offsets : ndarray of uint32 or int64, shape (n + 1,)
-        Text i is ``heap[offsets[i]:offsets[i + 1]]``.
-    binary : bool
-        Whether the texts are bytes; otherwise they are UTF-8.
+    `offsets` is uint32 or int64. Elements are bytes if `binary` is set, and otherwise UTF-8 strings.
     """
 
     __slots__ = ("_decoded", "binary", "heap", "offsets")
@@ -52,13 +45,7 @@ class Texts(Sequence[Any]):
 
     @staticmethod
     def of(texts: Iterable[Any]) -> Texts:
-        """Give Python strings (or bytes objects) as a list of texts.
-
-        Raises
-        ------
-        TypeMismatchError
-            If a text has no UTF-8 form, or if strings and bytes are mixed.
-        """
+        """Encode Python strings or bytes. Raise `TypeMismatchError` for a mix or a lone surrogate."""
         if isinstance(texts, Texts):
             return texts
         listed = list(texts)
@@ -75,7 +62,7 @@ class Texts(Sequence[Any]):
                 f"string {faulty!r} contains a lone surrogate and is not valid Unicode"
             ) from error
         found = Texts(data, offsets_of(lengths), binary)
-        # Who made them may want them back, as in one process.
+        # Keep the objects, because an embedded store may read them back in the same process.
         found._decoded = listed
         return found
 
@@ -116,7 +103,7 @@ class Texts(Sequence[Any]):
 
     @staticmethod
     def join(lists: Sequence[Texts]) -> Texts:
-        """Put lists of one kind end to end."""
+        """Concatenate arrays that are all binary or all UTF-8."""
         filled = [texts for texts in lists if len(texts.offsets) > 1]
         if len(filled) <= 1:
             return filled[0] if filled else NO_TEXTS
@@ -126,30 +113,30 @@ class Texts(Sequence[Any]):
 
     @property
     def n_bytes(self) -> int:
-        """What the list takes in memory."""
+        """The size of the heap and the offsets."""
         return int(self.heap.nbytes + self.offsets.nbytes)
 
     @property
     def starts(self) -> I64:
-        """Where each text begins; shape (n,)."""
+        """The heap offset of each string."""
         return self.offsets[:-1].astype(np.int64)
 
     @property
     def lengths(self) -> I64:
-        """How many bytes each text has; shape (n,)."""
+        """The byte length of each string."""
         wide = self.offsets.astype(np.int64, copy=False)
         return wide[1:] - wide[:-1]
 
     def to_list(self) -> list[Any]:
-        """Give all texts as Python objects; not to be changed."""
+        """Return all elements as Python objects. The list is cached, so the caller must not modify it."""
         if self._decoded is None:
             self._decoded = self.decode(self.starts, self.lengths)
         return self._decoded
 
     def decode(self, starts: I64, lengths: I64) -> list[Any]:
-        """Give slices of the heap as Python objects."""
+        """Return slices of the heap as Python objects."""
         if not self.binary and len(starts):
-            # Cut where a character stands that hardly any text has: in half of the time.
+            # Splitting at a separator that strings rarely contain takes half the time of slicing.
             marked: str = kernels.selected(mark_slices)(self.heap, starts, lengths).tobytes().decode()
             parts = marked.split("\0")
             if len(parts) == len(starts) + 1:
@@ -158,14 +145,14 @@ class Texts(Sequence[Any]):
         return self._cut(kernels.selected(gather_slices)(self.heap, starts, lengths), lengths)
 
     def _cut(self, packed: U8, lengths: I64) -> list[Any]:
-        """Give texts that lie end to end as Python objects."""
+        """Split concatenated strings into Python objects."""
         ends = np.cumsum(lengths)
         data = packed.tobytes()
         whole: Text = data
         if not self.binary:
             whole = data.decode()
             if len(whole) != len(data):
-                # Count code points: bytes that do not continue one.
+                # Convert byte offsets to code points by counting the non-continuation bytes.
                 counted = np.cumsum((packed & 0xC0) != 0x80)
                 ends = np.append(0, counted)[ends]
         start, pieces = 0, []
@@ -175,7 +162,7 @@ class Texts(Sequence[Any]):
         return pieces
 
     def take(self, places: NDArray[Any], present: NDArray[np.bool_] | None = None) -> Texts:
-        """Give some texts, copied; the empty text where not `present`."""
+        """Return a copy of the strings at `indices`, with the empty string where `present` is false."""
         wide = places.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
@@ -187,7 +174,7 @@ class Texts(Sequence[Any]):
         return taken
 
     def deal(self, places: NDArray[Any], present: NDArray[np.bool_] | None, part: U8, n_parts: int) -> Texts:
-        """Give some texts as `take` does, part by part; `part` says to which each one goes."""
+        """Like `take`, but order the result stably by each string's `part`."""
         wide = places.astype(np.int64, copy=False)
         if present is not None:
             wide = np.where(present, wide, -1)
@@ -195,13 +182,13 @@ class Texts(Sequence[Any]):
         return Texts(heap, narrowed(borders), self.binary)
 
     def slice(self, start: int, stop: int) -> Texts:
-        """Give consecutive texts; the bytes are shared."""
+        """Return a range of strings that shares this heap."""
         offsets = self.offsets[start : stop + 1]
         first, last = int(offsets[0]), int(offsets[-1])
         return Texts(self.heap[first:last], offsets - offsets[0], self.binary)
 
     def lengths_in_points(self) -> I64:
-        """Give the lengths in code points (of bytes, if binary)."""
+        """Return the lengths in code points, or in bytes if the array is binary."""
         if self.binary:
             return self.lengths
         counted = np.append(0, np.cumsum((self.heap & 0xC0) != 0x80))
@@ -209,13 +196,7 @@ class Texts(Sequence[Any]):
         return borders[1:] - borders[:-1]
 
     def check(self) -> None:
-        """Check a list that came from outside.
-
-        Raises
-        ------
-        TypeMismatchError
-            If offsets do not fit the heap, or a text is not UTF-8.
-        """
+        """Validate an untrusted array; raise `TypeMismatchError` for invalid offsets or invalid UTF-8."""
         heap, offsets = self.heap, self.offsets
         fits = (
             heap.dtype == np.uint8
@@ -239,11 +220,15 @@ class Texts(Sequence[Any]):
             raise TypeMismatchError("string is not UTF-8: it starts inside a code point")
 
     def to_wire(self) -> bytes:
-        """Give the list as it travels."""
+        """Serialise the array."""
         return b"".join(self.wire_pieces())
 
     def wire_pieces(self) -> list[bytes | memoryview]:
-        """Give the list as it travels, in pieces that nobody has copied yet."""
+        """Return the buffers of the wire format without copying the heap.
+
+        The format is a binary flag (1 byte), the offset width (1), the string count (8), the offsets and the
+        heap.
+        """
         if self is NO_TEXTS:
             return [_NO_TEXTS_WIRE]
         head = bytes([int(self.binary), self.offsets.dtype.itemsize])
@@ -255,12 +240,9 @@ class Texts(Sequence[Any]):
 
     @staticmethod
     def from_wire(data: bytes) -> Texts:
-        """Give the list that `to_wire` wrote; unchecked.
+        """Deserialise the result of `to_wire`, without running `check`.
 
-        Raises
-        ------
-        ValueError
-            If the data is too short, or has offsets of an unknown width.
+        Raise `ValueError` if the header is invalid or the offsets are truncated.
         """
         if data == _NO_TEXTS_WIRE:
             return NO_TEXTS
@@ -276,21 +258,21 @@ class Texts(Sequence[Any]):
 
 
 NO_TEXTS = Texts(_NOTHING, np.zeros(1, np.uint32))
-"""The empty list, of strings as well as of bytes."""
+"""The empty array, of both strings and bytes."""
 
 _NO_TEXTS_WIRE = Texts(_NOTHING, NO_TEXTS.offsets).to_wire()
 """Sent with every column that is not a string, so it is worth recognizing."""
 
 
 def offsets_of(lengths: I64) -> NDArray[Any]:
-    """Give the offsets of texts that lie end to end."""
+    """Return the offsets of concatenated strings with the given lengths."""
     offsets = np.zeros(len(lengths) + 1, np.int64)
     lengths.cumsum(out=offsets[1:])
     return narrowed(offsets)
 
 
 def narrowed(offsets: I64) -> NDArray[Any]:
-    """Give offsets in as few bytes as hold them."""
+    """Return the offsets as uint32 if they fit."""
     return offsets.astype(np.uint32) if int(offsets[-1]) < NARROW_BYTES else offsets
 
 
@@ -306,7 +288,7 @@ def _joined_strings(texts: list[Any]) -> tuple[U8, I64]:
     lengths = np.fromiter(map(len, texts), np.int64, len(texts))
     if len(data) == len(joined):
         return data, lengths
-    # Where each code point begins tells where each text does.
+    # Convert lengths in code points to bytes, using the offset of each code point.
     begins = np.append(((data & 0xC0) != 0x80).nonzero()[0], len(data))
     ends = begins[np.cumsum(lengths)]
     return data, np.diff(ends, prepend=0)

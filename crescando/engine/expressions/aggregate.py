@@ -1,14 +1,12 @@
-"""Aggregates as mergeable partial states: exact, whatever the order of rows.
+"""Aggregate functions as mergeable partial states, whose results do not depend on row order.
 
-Rules of the file: storages build states over their scopes, clients merge them in
-any order and finish them, and the result equals that of one table in one
-place. A state is a few *entries* per group, in arrays for all groups together:
-no Python object stands for a row or a group. Sums are kept in digits of 32
-bits, integers in units of one and floats in units below every subnormal's last
-bit, so that both are exact until the last step: integer sums are checked to
-int64, those of decimals to their digits, float sums correctly rounded once
-(equal to ``math.fsum``); an average is that sum over the count. NULLs do not
-take part.
+Each storage process builds `States` for its scope with an `Accumulator`. The client merges them in any order
+and calls `finish`. A state consists of a few *entries* per group, held in arrays that all groups share, so no
+Python object represents a row or a group. NULLs are ignored.
+
+Sums are exact big integers in base 2**32: an entry adds ``digit * 2**(32 * limb)`` to its group. Integers and
+decimals are summed in their stored units, and floats in units of ``2**-FLOAT_SCALE``. Only `finish` checks
+integer and decimal sums for overflow, and rounds float sums, once, so that they equal ``math.fsum``.
 """
 
 from __future__ import annotations
@@ -39,16 +37,16 @@ _LIMB = 32
 _MASK = (1 << _LIMB) - 1
 
 FLOAT_SCALE = 1_074 + 53
-"""Float sums are whole multiples of 2**-FLOAT_SCALE: below every subnormal's last bit."""
+"""Float sums are integer multiples of 2**-FLOAT_SCALE, which is below the last bit of every subnormal."""
 
 _COUNT, _NAN, _PLUS, _MINUS = 252, 253, 254, 255
-"""Limbs that are none: entries that count values, NaN, +inf and -inf."""
+"""Reserved limb numbers, whose entries count the values, NaNs, +inf and -inf."""
 
 _CARRY_MIN = 1 << 40
-"""Digits from here on are carried, so that a million of them can still be added."""
+"""Digits of this magnitude are carried, so that a million of them can still be added in int64."""
 
 _ROWS_EXACT = 1 << 20
-"""As many digits of 32 bits add up in a float64 without rounding."""
+"""This many 32-bit digits can be summed in a float64 without rounding."""
 
 _PENDING_MIN = 1 << 16
 
@@ -56,21 +54,20 @@ _INT64_MIN, _INT64_MAX = -(1 << 63), (1 << 63) - 1
 
 
 class States(msgspec.Struct, frozen=True, array_like=True):
-    """Partial states of one aggregate over the rows of many groups.
+    """Partial states of one aggregate for many groups, as parallel arrays of entries.
 
     Attributes
     ----------
     function : str
     type : DataType
-        Of the argument; INT64 for count(*).
-    group : ndarray of int64, shape (m,)
+        The argument's type; INT64 for count(*).
+    group : ndarray of int64
         The group of each entry, ascending.
-    limb : ndarray of uint8, shape (m,)
-        What an entry counts or adds to. Empty for min, max and count_distinct.
-    digit : ndarray of int64, shape (m,)
+    limb, digit : ndarray of uint8, ndarray of int64
+        The digit position or counter to which an entry adds, and the amount. Empty if `values` is used.
     values : Column or None
-        For min and max the least or greatest value of each group that has one;
-        for count_distinct the distinct values of each group.
+        For min and max, the extreme of each non-empty group; for count_distinct, each group's distinct
+        values.
     """
 
     function: str
@@ -81,7 +78,7 @@ class States(msgspec.Struct, frozen=True, array_like=True):
     values: Column | None = None
 
     def of_groups(self, start: int, stop: int) -> States:
-        """Give the states of groups ``start:stop``, numbered from 0."""
+        """Return the states of groups ``start:stop``, renumbered from 0."""
         low, high = self.group.searchsorted((start, stop)).tolist()
         return States(
             self.function,
@@ -93,12 +90,12 @@ class States(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def weights(self, n_groups: int) -> I64:
-        """Give what each group's entries weigh in bytes, about."""
+        """Return the approximate size of each group's entries in bytes."""
         per_entry = 17 + column_bytes(self.values) // max(len(self.group), 1)
         return np.bincount(self.group, minlength=n_groups) * per_entry
 
     def compacted(self) -> States:
-        """Give the states with no texts but their own."""
+        """Return the states with unused strings removed, if the dictionary is longer than the values."""
         if self.values is None or len(self.values.dictionary) <= len(self.values):
             return self
         values = to_column(from_column(self.values))
@@ -106,33 +103,30 @@ class States(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def n_bytes(self) -> int:
-        """What they take in memory, about."""
+        """The approximate size in memory."""
         return self.group.nbytes + self.limb.nbytes + self.digit.nbytes + column_bytes(self.values)
 
 
 def column_bytes(column: Column | None) -> int:
-    """Give what a column takes in memory, about."""
+    """Return the approximate size of a column in memory."""
     if column is None:
         return 0
-    strings: Any = column.dictionary  # Always `Texts`; its properties are too slow for every result column.
+    strings: Any = column.dictionary  # A `StringArray`, whose properties are too slow for this path.
     return int(column.values.nbytes + strings.heap.nbytes + strings.offsets.nbytes)
 
 
 class Accumulator:
-    """One aggregate of many groups, fed with rows or with states.
+    """Computes one aggregate for many groups, from rows or from partial states.
 
-    Parameters
-    ----------
-    function : str
-    kind : DataType
-        Of the argument; INT64 for count(*).
+    `kind` is the argument's type, or INT64 for count(*). New entries are appended, and merged once they are
+    many.
     """
 
     def __init__(self, function: str, kind: DataType) -> None:
         self._function = function
         self._kind = kind
         self.keeps_values = function in ("min", "max", "count_distinct")
-        """Whether entries are values, and not digits."""
+        """Whether entries hold values instead of digits."""
         self._groups: list[I64] = []
         self._limbs: list[Limbs] = []
         self._digits: list[I64] = []
@@ -144,21 +138,13 @@ class Accumulator:
 
     @property
     def n_entries(self) -> int:
-        """How many entries are held."""
+        """The number of entries, merged or not."""
         return self._n_pending + self._n_reduced
 
     def add(self, groups: I64, n_groups: int, value: Value | None, first: int = 0) -> None:
-        """Add rows.
+        """Add rows, given each row's group in ``range(n_groups)``; group 0 has the number `first` here.
 
-        Parameters
-        ----------
-        groups : ndarray of int64, shape (n,)
-            The group of each row, from 0 to below `n_groups`.
-        n_groups : int
-        value : Value, shape (n,), or None
-            The argument, without errors; None for count(*).
-        first : int
-            Number that group 0 of these rows has among all.
+        `value` is the aggregate's argument, which must have no errors, or None for count(*).
         """
         if value is not None and value.valid is not None:
             groups, value = groups[value.valid], Value(value.type, value.data[value.valid], pool=value.pool)
@@ -180,7 +166,7 @@ class Accumulator:
             self._reduce()
 
     def add_distinct(self, groups: I64, value: Value) -> None:
-        """Add values that differ within each group, also from earlier calls; for `keeps_values` only."""
+        """Add values that are distinct within each group, also across calls. Requires `keeps_values`."""
         may_repeat = self._may_repeat
         kept = slice(None) if value.valid is None else value.valid.nonzero()[0]
         values = one_zero(Value(value.type, value.data[kept], pool=value.pool))
@@ -188,7 +174,7 @@ class Accumulator:
         self._may_repeat = may_repeat
 
     def add_whole_floats(self, sums: I64) -> None:
-        """Add the sums of floats that are integers."""
+        """Add each group's sum of integer-valued floats."""
         limb, shift = divmod(FLOAT_SCALE, _LIMB)
         self.add_digits((sums & _MASK) << shift, limb)
         self.add_digits((sums >> _LIMB) << shift, limb + 1)
@@ -235,7 +221,9 @@ class Accumulator:
             self._reduce()
 
     def renumber(self, numbers: I64, *, merges: bool = True) -> None:
-        """Give groups new numbers: group i becomes ``numbers[i]``, or is dropped if that is below 0."""
+        """Renumber group i to ``numbers[i]``, or drop it if that is negative. `merges` means numbers may
+        repeat.
+        """
         drops = np.count_nonzero(numbers < 0)
         self._may_repeat |= merges
         for place, piece in enumerate(self._groups):
@@ -254,12 +242,12 @@ class Accumulator:
             self._reduce()
 
     def groups(self) -> I64:
-        """Give the group of each entry, ascending."""
+        """Return the group of each entry, ascending."""
         self._reduce()
         return self._groups[0] if self._groups else np.zeros(0, np.int64)
 
     def states(self) -> States:
-        """Give the partial states of all groups."""
+        """Return the partial states of all groups."""
         group = self.groups()
         if not self.keeps_values:
             limb = self._limbs[0] if self._limbs else np.zeros(0, np.uint8)
@@ -281,7 +269,7 @@ class Accumulator:
         self._n_pending += len(group)
 
     def _emit(self, digits: NDArray[Any], limb: int, first: int) -> None:
-        """Hold one entry per group that has something to add."""
+        """Append one entry for each group whose digit is nonzero."""
         group = digits.nonzero()[0]
         if len(group):
             limbs = np.full(len(group), limb, np.uint8)
@@ -293,14 +281,14 @@ class Accumulator:
             self._emit(np.bincount(groups, numbers, n_groups), 0, first)
             return
         if largest * len(numbers) < 1 << 53:
-            # As digits all the same: a thousand such sums, added up as they are, would be beyond int64.
+            # Still split into digits, because a thousand such sums could overflow int64.
             numbers = np.bincount(groups, numbers, n_groups).astype(np.int64)
             groups = np.arange(n_groups)
         self._emit(np.bincount(groups, numbers & np.int64(_MASK), n_groups), 0, first)
         self._emit(np.bincount(groups, numbers >> np.int64(_LIMB), n_groups), 1, first)
 
     def _add_floats(self, groups: I64, n_groups: int, numbers: NDArray[np.float64], first: int) -> None:
-        """Add each float as three digits, cell by cell of group and limb."""
+        """Add each finite float as three digits, and count the others."""
         finite = np.isfinite(numbers)
         if not finite.all():
             for limb, mask in (
@@ -323,18 +311,18 @@ class Accumulator:
             self._hold(groups[rows] + first, (limbs[rows] + place).astype(np.uint8), sums, None)
 
     def _add_values(self, groups: I64, n_groups: int, value: Value, first: int) -> None:
-        value = one_zero(value)  # Whichever was met first.
+        value = one_zero(value)  # The result must not depend on which zero came first.
         rows = self._chosen(groups, n_groups, value)
         self._hold(groups[rows] + first, np.zeros(0, np.uint8), np.zeros(0, np.int64), value.take(rows))
 
     def _chosen(self, groups: I64, n_groups: int, value: Value) -> I64:
-        """Give the rows that say all about their groups."""
+        """Return the rows worth keeping: each group's extreme, or one for each of its distinct values."""
         if self._function == "count_distinct":
             return factorise([groups, *words(value)])[0]
         return best_rows(groups, n_groups, value.keys(), greatest=self._function == "max")
 
     def _reduce(self) -> None:
-        """Bring the entries into one piece, ascending by group, without two that say the same."""
+        """Merge all entries into one chunk, sorted by group and without redundant entries."""
         if self._n_pending == 0:
             return
         groups = np.concatenate(self._groups)
@@ -366,7 +354,7 @@ class Accumulator:
 
 
 def _add_up(groups: I64, limbs: Limbs, digits: I64) -> tuple[I64, Limbs, I64]:
-    """Add the digits of equal group and limb; gives them in order."""
+    """Sum the digits that share a group and limb; return the nonzero entries in that order."""
     cells = (groups << np.int64(8)) | limbs
     if not (cells[1:] > cells[:-1]).all():
         order = np.argsort(cells, kind="stable")
@@ -386,24 +374,14 @@ def count_states(counts: I64) -> States:
 
 
 def accumulator_of(aggregate: Aggregate) -> Accumulator:
-    """Give what accumulates an aggregate of a shape."""
+    """Return an empty accumulator for an aggregate."""
     return Accumulator(aggregate.function, DataType.INT64 if aggregate.term is None else aggregate.term.type)
 
 
 def merge_states(states: Sequence[States], numbers: Sequence[I64]) -> States:
-    """Merge partial states of one aggregate, in any order.
+    """Merge partial states of one aggregate; group g of ``states[i]`` becomes group ``numbers[i][g]``.
 
-    Parameters
-    ----------
-    states : sequence of States
-        At least one.
-    numbers : sequence of ndarray of int64
-        For each of them what its groups are numbered in the whole.
-
-    Raises
-    ------
-    ValueError
-        If there are none, or they are of different aggregates.
+    Raise `ValueError` if there are no states, or if they belong to different aggregates.
     """
     if not states:
         raise ValueError("merging requires at least one partial state")
@@ -416,12 +394,9 @@ def merge_states(states: Sequence[States], numbers: Sequence[I64]) -> States:
 
 
 def finish(states: States, n_groups: int) -> Column:
-    """Give the values of merged states, one per group; NULL where there is nothing to aggregate.
+    """Return the final value of each group from merged states; NULL for an empty group, except for counts.
 
-    Raises
-    ------
-    ReadFailedError
-        If the sum of integers does not fit int64, or of decimals 18 digits.
+    Raise `ReadFailedError` if an integer sum exceeds int64, or a decimal sum 18 digits.
     """
     kind = aggregate_type(states.function, states.type)
     if states.function == "count_distinct":
@@ -455,7 +430,7 @@ def _entries(states: States, limb: int, n_groups: int) -> I64:
 
 
 def _spread(states: States, n_groups: int, kind: DataType) -> Column:
-    """Give one value per group, NULL where a group has none."""
+    """Return the min or max of each group, or NULL where it has none."""
     if states.values is None:
         return Column(kind, np.zeros(n_groups, PHYSICAL[kind]), np.zeros(n_groups, np.bool_))
     data = np.zeros(n_groups, states.values.values.dtype)
@@ -466,7 +441,7 @@ def _spread(states: States, n_groups: int, kind: DataType) -> Column:
 
 
 def _integer_totals(states: States, n_groups: int) -> list[int]:
-    """Give exact sums, one Python integer per group."""
+    """Return each group's exact sum as a Python integer."""
     totals = [0] * n_groups
     rows = (states.limb < _COUNT).nonzero()[0]
     columns = states.group[rows].tolist(), states.limb[rows].tolist(), states.digit[rows].tolist()

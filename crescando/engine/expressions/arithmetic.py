@@ -1,10 +1,10 @@
-"""Arithmetic on arrays, with the errors that SQL asks for and no platform's whims.
+"""Vectorised integer and float arithmetic with SQL's errors.
 
-Rules of the file: only correctly rounded operations (design rule "replicas
-must agree"); integers are int64 with checked overflow; a zero divisor is an
-error for integers and floats alike. Each function takes arrays whose rows may
-hold anything where the caller's rows are NULL or ERROR, and returns data and
-the causes it raised; the caller drops causes on such rows.
+Only correctly rounded operations are used, so that replicas agree on every platform. Integers are int64 with
+overflow checks, and division by zero is an error for floats too. `is_float` selects float64 arithmetic.
+
+Each function returns the result and an error `Cause` per row, or None if no row failed. Rows that are NULL or
+already failed may hold any data; the caller discards the errors that they produce.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ Array = NDArray[Any]
 
 _SAFE_FACTOR = 1 << 31
 _NEAR_LIMIT = (2.0**63 * (1 - 2.0**-50), 2.0**63 * (1 + 2.0**-50))
-"""A product is rounded thrice on its way to float64, by 2**-53 each time."""
+"""Bounds around 2**63 that allow for the three roundings, of 2**-53 each, in a float64 product."""
 
 _INT64_MIN = -(1 << 63)
 _EXACT_FLOAT = 1 << 53
@@ -33,12 +33,12 @@ _EXACT_TENS = np.array([float(10**n) for n in range(23)])
 
 
 def widen(array: Array, real: bool) -> Array:
-    """Give operands as int64 or float64."""
+    """Return an operand as int64 or float64."""
     return array.astype(np.float64 if real else np.int64, copy=False)
 
 
 def add(left: Array, right: Array, real: bool) -> Raised:
-    """Give ``left + right``."""
+    """Return ``left + right``."""
     a, b = widen(left, real), widen(right, real)
     if real:
         return a + b, None
@@ -47,7 +47,7 @@ def add(left: Array, right: Array, real: bool) -> Raised:
 
 
 def subtract(left: Array, right: Array, real: bool) -> Raised:
-    """Give ``left - right``."""
+    """Return ``left - right``."""
     a, b = widen(left, real), widen(right, real)
     if real:
         return a - b, None
@@ -56,14 +56,14 @@ def subtract(left: Array, right: Array, real: bool) -> Raised:
 
 
 def multiply(left: Array, right: Array, real: bool) -> Raised:
-    """Give ``left * right``."""
+    """Return ``left * right``."""
     a, b = widen(left, real), widen(right, real)
     product = a * b
     if real:
         return product, None
     if _is_small(left) and _is_small(right):
         return product, None
-    # The rounded product tells, except close to the limit itself.
+    # The float product detects overflow, except very near the limit, where rows are checked exactly.
     magnitude = np.abs(a.astype(np.float64) * b.astype(np.float64))
     overflow = magnitude > _NEAR_LIMIT[1]
     close = (magnitude >= _NEAR_LIMIT[0]) & ~overflow
@@ -78,10 +78,10 @@ def _is_small(array: Array) -> bool:
 
 
 def divide(left: Array, right: Array, real: bool) -> Raised:
-    """Give SQL's ``left / right``: integers truncate toward zero."""
+    """Return SQL's ``left / right``, which truncates integers toward zero."""
     a, b = widen(left, real), widen(right, real)
     if b.shape == (1,) and b[0] > 0:
-        # NumPy divides by a constant with multiplications.
+        # NumPy divides by a scalar with multiplications, which is faster.
         return a / b if real else (a + ((a >> 63) & (b[0] - 1))) // b[0], None
     zero = b == 0
     divisor = np.where(zero, np.ones(1, b.dtype), b)
@@ -99,7 +99,7 @@ def divide(left: Array, right: Array, real: bool) -> Raised:
 
 
 def floor_divide(left: Array, right: Array, real: bool) -> Raised:
-    """Give Python's ``left // right``."""
+    """Return Python's ``left // right``."""
     a, b = widen(left, real), widen(right, real)
     zero = b == 0
     divisor = np.where(zero, np.ones(1, b.dtype), b)
@@ -113,7 +113,7 @@ def floor_divide(left: Array, right: Array, real: bool) -> Raised:
 
 
 def true_divide(left: Array, right: Array, real: bool) -> Raised:
-    """Give Python's ``left / right``, correctly rounded for pairs of integers too."""
+    """Return Python's ``left / right``, correctly rounded for integer operands too."""
     if real:
         return divide(left, right, real)
     a, b = widen(left, False), widen(right, False)
@@ -130,44 +130,44 @@ def true_divide(left: Array, right: Array, real: bool) -> Raised:
 
 
 def remainder(left: Array, right: Array, real: bool) -> Raised:
-    """Give SQL's ``left % right``, with the dividend's sign; exact, for floats too."""
+    """Return SQL's ``left % right``, which has the dividend's sign and is exact for floats too."""
     a, b = widen(left, real), widen(right, real)
     zero = b == 0
-    # A divisor of -1 leaves 0 as 1 does, and cannot trap on the smallest integer.
+    # Replace -1 by 1: the remainder is 0 either way, and the smallest integer cannot trap.
     replaced = zero if real else zero | (b == -1)
     divisor = np.where(replaced, np.ones(1, b.dtype), b)
     return np.fmod(a, divisor), raised(zero, Cause.DIVISION_BY_ZERO)
 
 
 def merge_causes(error: Errors | None, zero: Mask, overflow: Mask) -> Errors | None:
-    """Give the causes of a division; where both hold, that of the zero divisor."""
+    """Return the errors of a division; division by zero takes precedence over overflow."""
     merged = np.where(zero, np.uint8(Cause.DIVISION_BY_ZERO), overflow * np.uint8(Cause.OVERFLOW))
     return merged if error is not None or overflow.any() else None
 
 
 def negate(array: Array) -> Raised:
-    """Give ``-array`` in its own integer type or float64."""
+    """Return ``-array`` in its own integer type, or as float64."""
     if array.dtype.kind == "f":
         return -array.astype(np.float64), None
     return -array, raised(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
 
 
 def absolute(array: Array) -> Raised:
-    """Give the magnitude in its own integer type or float64."""
+    """Return the absolute value in its own integer type, or as float64."""
     if array.dtype.kind == "f":
         return np.abs(array.astype(np.float64)), None
     return np.abs(array), raised(array == np.iinfo(array.dtype).min, Cause.OVERFLOW)
 
 
 def floor(array: Array) -> Raised:
-    """Give the largest whole number not above; integers stay as they are."""
+    """Round floats down; integers are unchanged."""
     if array.dtype.kind == "f":
         return np.floor(array.astype(np.float64)), None
     return array, None
 
 
 def ceil(array: Array) -> Raised:
-    """Return the smallest whole number not below; integers are unchanged."""
+    """Round floats up; integers are unchanged."""
     if array.dtype.kind == "f":
         return np.ceil(array.astype(np.float64)), None
     return array, None
@@ -204,12 +204,12 @@ UNARY: dict[str, Callable[[Array], Raised]] = {
 
 
 def round_half_away(array: Array, digits: Array | None) -> Raised:
-    """Round to decimal digits, ties of the exact binary value away from zero."""
+    """Round to `digits` decimal places. Ties, judged by the exact binary value, round away from zero."""
     return _quantize(array, digits, toward_zero=False)
 
 
 def truncate(array: Array, digits: Array | None) -> Raised:
-    """Drop decimal digits; of a float, those that it prints with, so that 0.29 stays 0.29."""
+    """Truncate to `digits` decimal places. A float is taken as it prints, so that 0.29 stays 0.29."""
     return _quantize(array, digits, toward_zero=True)
 
 

@@ -1,8 +1,7 @@
-"""Values of one type as values of another, with the errors of rows that cannot be.
+"""Vectorised casts between numeric types, and range checks for stored values.
 
-Rules of the file: exact where the target holds the number; else the error of
-its row, or the one rounding that the target type states. Nothing becomes
-infinite that was finite.
+A cast is exact if the target type can hold the number. Otherwise it rounds once, as `convert` describes, or
+reports an error for that row.
 """
 
 from __future__ import annotations
@@ -20,12 +19,11 @@ from crescando.schema import DataType
 
 
 def convert(value: Value, target: DataType) -> Value:
-    """Convert a number to another number type, or pass a value of the same type through.
+    """Cast numbers to another numeric type; a value that already has the type is returned as is.
 
-    Whole numbers are checked against the target's range, floats are rounded
-    once to FLOAT32, and a finite number that would become infinite is an error.
-    Floats and decimals become integers only if `target` is one, by truncation;
-    decimals take as many digits as they have, ties away from zero.
+    Casts to integers truncate and check the range. Casts to decimals round ties away from zero. Casts to
+    floats
+    round to nearest, and a finite number that would become infinite is an error.
     """
     if value.type is target:
         return value
@@ -58,17 +56,14 @@ def _to_float(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Err
 def _truncate(source: NDArray[Any], target: DataType) -> tuple[NDArray[Any], Errors | None]:
     bounds = np.iinfo(PHYSICAL[target])
     whole = np.trunc(source.astype(np.float64))
-    # -2**63 is a float64; 2**63 - 1 is not, but 2**63 is the first number too large.
+    # The upper bound is exclusive, because 2**63 is a float64 and 2**63 - 1 is not.
     fits = (whole >= float(bounds.min)) & (whole < float(bounds.max // 2 + 1) * 2.0)
     data = np.where(fits, whole, 0.0).astype(PHYSICAL[target])
     return data, raised(~fits, Cause.INVALID_CONVERSION)
 
 
 def domain_errors(kind: DataType, data: NDArray[Any]) -> Errors | None:
-    """Mark physical values that are none of their type's.
-
-    Dates and timestamps end at the years 1 and 9999, decimals at their digits.
-    """
+    """Return errors for dates and timestamps outside the years 1 to 9999, and for oversized decimals."""
     if kind is DataType.DATE:
         return raised((data < DATE_MIN) | (data > DATE_MAX), Cause.OUT_OF_RANGE)
     if kind.is_timestamp:

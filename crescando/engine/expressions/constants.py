@@ -1,8 +1,8 @@
-"""The parameters of all operations of one shape, as columns.
+"""The parameters of all operations of one shape, converted to columns.
 
-Rules of the file: constants are converted to arrays once per batch, so that a
-predicate is evaluated for many operations by gathering, never by one Python
-call per operation. Wrong types are found here at the speed of the conversion.
+Converting once per batch lets a predicate be evaluated for many operations by array indexing, without a
+Python
+call per operation. The conversion also checks the parameters' types.
 """
 
 from __future__ import annotations
@@ -28,14 +28,10 @@ from crescando.schema import DataType
 
 @dataclass(frozen=True, slots=True)
 class Lists:
-    """The IN lists of many operations, end to end.
+    """One IN list per operation, concatenated.
 
-    Attributes
-    ----------
-    offsets : ndarray of int64, shape (n_operations + 1,)
-    values : Value
-        The values that are not NULL, shape ``(offsets[-1],)``.
-    has_null : ndarray of bool, shape (n_operations,)
+    Operation i has the non-NULL values ``offsets[i]:offsets[i + 1]``, and also a NULL if ``has_null[i]`` is
+    set.
     """
 
     offsets: I64
@@ -44,22 +40,11 @@ class Lists:
 
 
 Piece = Sequence[tuple[Any, ...]] | Operations
-"""Parameters: a tuple for each operation, or a run's columns."""
+"""The parameters of consecutive operations: one tuple each, or a columnar batch."""
 
 
 class Constants:
-    """Parameters by operation, converted at first use.
-
-    Parameters
-    ----------
-    given : sequence of (sequence of tuple, or Operations)
-        The parameters, piece by piece: a tuple for each operation, or a run's columns.
-
-    Attributes
-    ----------
-    n : int
-        How many operations there are.
-    """
+    """The parameters of `n` operations. Each parameter is converted to a column on first use."""
 
     def __init__(self, given: Sequence[Piece]) -> None:
         self._given = given
@@ -68,7 +53,7 @@ class Constants:
         self._lists: dict[Parameter, Lists] = {}
 
     def scalar(self, parameter: Parameter) -> Value:
-        """Give one parameter of every operation; shape (n_operations,)."""
+        """Return one scalar parameter of every operation."""
         found = self._scalars.get(parameter)
         if found is None:
             pieces = [_scalar(list(some), parameter) for _, some in groupby(self._given, _is_run)]
@@ -89,14 +74,14 @@ class Constants:
         return items
 
     def many(self, parameter: Parameter) -> Lists:
-        """Give one IN list of every operation."""
+        """Return one IN list parameter of every operation."""
         found = self._lists.get(parameter)
         if found is None:
             found = self._lists[parameter] = self._gather(parameter)
         return found
 
     def check(self, parameters: Sequence[Parameter]) -> bool:
-        """Say whether every operation has parameters of the stated types."""
+        """Return whether every operation's parameters have the declared types."""
         try:
             for parameter in parameters:
                 if parameter.many:
@@ -154,7 +139,7 @@ def _is_run(piece: Piece) -> bool:
 
 
 def _scalar(pieces: list[Piece], parameter: Parameter) -> Value:
-    """Give one parameter of every operation of some pieces: all of them runs, or none."""
+    """Return one parameter of every operation in `batches`, which are all columnar or all tuples."""
     index, columns = parameter.index, []
     rows: list[Any] = []
     for piece in pieces:
@@ -203,12 +188,9 @@ _LOOP_MAX = 512
 
 
 def as_value(items: list[Any], kind: DataType) -> Value:
-    """Give physical constants as a value; None is NULL.
+    """Convert Python constants in their stored representation to a `Value`; None is NULL.
 
-    Raises
-    ------
-    TypeMismatchError
-        If one has another Python type than `kind` asks for, or does not fit it.
+    Raise `TypeMismatchError` if a constant has the wrong Python type or does not fit `kind`.
     """
     accepted = _ACCEPTED.get(kind, int)
     found = set(map(type, items))
@@ -238,12 +220,12 @@ def as_value(items: list[Any], kind: DataType) -> Value:
 
 
 def _are_single(data: NDArray[Any]) -> NDArray[np.bool_]:
-    """Give where float64s are float32s: NaN, or unchanged by rounding."""
+    """Return a mask of the float64 values that float32 represents exactly, including NaN."""
     with np.errstate(over="ignore"):
         single: NDArray[np.bool_] = (data.astype(np.float32) == data) | np.isnan(data)
     return single
 
 
 def is_single(value: float) -> bool:
-    """Say whether a float is a float32, so that it may be a constant of that type."""
+    """Return whether a float is a valid FLOAT32 constant."""
     return bool(_are_single(np.array([value]))[0])

@@ -1,8 +1,8 @@
-"""Dates and timestamps: truncation, parts and arithmetic on days and microseconds.
+"""Vectorised truncation, field extraction and arithmetic for dates and timestamps.
 
-Rules of the file: proleptic Gregorian calendar, UTC, whole numbers only. Rows
-may hold anything where the caller's rows are NULL or ERROR, so nothing here
-may trap; results outside the years 1 to 9999 are errors.
+Dates are days and timestamps microseconds since 1970-01-01, in UTC and the proleptic Gregorian calendar.
+Results
+outside the years 1 to 9999 are row errors. NULL and failed rows may hold any data, so no input may raise.
 """
 
 from __future__ import annotations
@@ -36,9 +36,9 @@ Raised = tuple[Array, Errors | None]
 
 
 def civil(days: I64) -> tuple[I64, I64, I64]:
-    """Give year, month (1-12) and day of month of days since 1970-01-01.
+    """Return the year, month (1-12) and day of month of dates.
 
-    The year is taken to begin in March, so that the leap day is its last
+    The calculation starts the year in March, so that the leap day comes last
     (after Hinnant, "chrono-compatible low-level date algorithms").
     """
     shifted = days + 719_468
@@ -54,7 +54,7 @@ def civil(days: I64) -> tuple[I64, I64, I64]:
 
 
 def days_of(year: I64, month: I64) -> I64:
-    """Give the days since 1970-01-01 of the first of a month."""
+    """Return the date of the first day of each month."""
     shifted = year - (month <= 2)
     era = shifted // 400
     year_of_era = shifted - era * 400
@@ -66,7 +66,7 @@ def days_of(year: I64, month: I64) -> I64:
 
 
 def _days(kind: DataType, data: Array) -> I64:
-    """Give whole days; rows outside the calendar (NULLs) are brought inside it."""
+    """Return days since 1970-01-01, clamped to the calendar because NULL rows may hold any data."""
     wide = data.astype(np.int64, copy=False)
     days = wide // DAY_US if kind.is_timestamp else wide
     inside: I64 = np.clip(days, DATE_MIN, DATE_MAX)
@@ -126,7 +126,9 @@ _DATE_FIELDS: dict[str, Callable[[I64], I64]] = {
 
 
 def extract(part: str, kind: DataType, data: Array) -> I64:
-    """Give a part of a date or timestamp; the day of the week counts from Sunday = 0."""
+    """Return a field of dates or timestamps. ``dow`` counts from Sunday = 0, and ``epoch`` is in
+    microseconds.
+    """
     if part in _DATE_FIELDS:
         return _by_day(_DATE_FIELDS[part], _days(kind, data))
     if part == "epoch":
@@ -138,7 +140,7 @@ def extract(part: str, kind: DataType, data: Array) -> I64:
 
 
 def add_days(dates: Array, days: Array) -> Raised:
-    """Give dates moved by whole days."""
+    """Add days to dates."""
     limit = 2 * (DATE_MAX - DATE_MIN)
     moved = dates.astype(np.int64) + np.clip(days.astype(np.int64), -limit, limit)
     outside = (moved < DATE_MIN) | (moved > DATE_MAX)
@@ -167,16 +169,16 @@ def add_micros(timestamps: Array, micros: Array) -> Raised:
 
 
 def days_between(later: Array, earlier: Array) -> Array:
-    """Give the days from `earlier` to `later`."""
+    """Return the number of days from `earlier` to `later`."""
     return later.astype(np.int64) - earlier.astype(np.int64)
 
 
 def to_timestamp(dates: Array) -> Raised:
-    """Give the midnight at which dates begin."""
+    """Return the midnight at which each date starts."""
     wide = np.clip(dates.astype(np.int64), DATE_MIN - 1, DATE_MAX + 1) * DAY_US
     return wide, raised((wide < TIMESTAMP_MIN) | (wide > TIMESTAMP_MAX), Cause.OUT_OF_RANGE)
 
 
 def to_date(timestamps: Array) -> Array:
-    """Give the day in UTC on which timestamps lie."""
+    """Return the UTC date of each timestamp."""
     return _days(DataType.TIMESTAMP, timestamps).astype(np.int32)

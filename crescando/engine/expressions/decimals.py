@@ -1,10 +1,11 @@
-"""Exact arithmetic of decimals and integers, and conversion to and from decimals.
+"""Vectorised decimal arithmetic, and conversion to and from decimals.
 
-Rules of the file: the result of an operator has 18 digits and a scale that its
-types alone decide (see `engine.statement.functions`); what needs more is an OVERFLOW of
-its row, never a rounded number. Only what says so rounds: casts and ``round``,
-ties away from zero, and division, whose result is the float64 nearest to the
-quotient. Rows that are NULL or ERROR may hold anything.
+Decimals are stored in *units*, as integer multiples of ``10**-scale``. An operator's result has up to 18
+digits
+and a scale that depends only on the operand types (see `engine.statement.functions`). A result that needs
+more
+digits is an OVERFLOW error for its row, and is never rounded to fit. Division returns the nearest float64;
+casts to decimals and ``round`` round ties away from zero. NULL and failed rows may hold any data.
 """
 
 from __future__ import annotations
@@ -38,10 +39,10 @@ Array = NDArray[Any]
 _EXACT = 1 << 53
 _TEXT = re.compile(r"([+-]?(?:[0-9]+(?:\.[0-9]*)?|\.[0-9]+))(?:[eE]([+-]?[0-9]+))?", re.ASCII)
 _TEXT_MAX = 400
-"""Longer texts are no numbers, as a bound for the cost of reading them."""
+"""Longer strings are rejected, which bounds the cost of parsing."""
 
 _EXPONENT_MAX = 1_000
-"""With an exponent from here on, a text of that length is out of every range, or 0."""
+"""Exponents are clamped to this, at which any accepted string is already out of range or rounds to 0."""
 
 _CONTEXT = Context(prec=2_000, rounding=ROUND_HALF_UP)
 
@@ -53,7 +54,7 @@ def binary(op: str, target: DataType, left: Value, right: Value) -> Raised:
 
 def _sum(work: Callable[[Array, Array, bool], Raised]) -> Callable[[DataType, Value, Value], Raised]:
     def run(target: DataType, left: Value, right: Value) -> Raised:
-        # Only one of them grows: where it is beyond int64, the other cannot bring the sum back.
+        # At most one operand is scaled up. If it overflows int64, the other cannot bring the sum into range.
         a, a_lost = _grown(left, target.scale)
         b, b_lost = _grown(right, target.scale)
         total, error = work(a, b, False)
@@ -78,7 +79,7 @@ def _true_divide(target: DataType, left: Value, right: Value) -> Raised:
     zero = b == 0
     divisor = np.where(zero, 1, b)
     quotient: Array = a.astype(np.float64) / divisor.astype(np.float64)
-    # Beyond 2**53 an operand may be rounded, and the quotient with it, twice.
+    # Above 2**53, converting an operand would round it, so the quotient would be rounded twice.
     hard = a_lost | b_lost | (a > _EXACT) | (a < -_EXACT) | (divisor > _EXACT) | (divisor < -_EXACT)
 
     def divided(x: int, y: int) -> float:
@@ -109,7 +110,7 @@ def _remainder(target: DataType, left: Value, right: Value) -> Raised:
     a, a_lost = _grown(left, target.scale)
     b, b_lost = _grown(right, target.scale)
     zero = (b == 0) & ~b_lost
-    # A divisor of -1 leaves 0 as 1 does, and cannot trap on the smallest integer.
+    # Replace -1 by 1: the remainder is 0 either way, and the smallest integer cannot trap.
     rest = np.fmod(a, np.where((b == 0) | (b == -1), 1, b))
     large: Mask = np.zeros(rest.shape, np.bool_)
 
@@ -144,7 +145,7 @@ def _by_row(
     work: Callable[[int, int], Any],
     large: Mask | None = None,
 ) -> None:
-    """Work some rows out one by one, on whole numbers of any size; results beyond int64 are `large`."""
+    """Recompute the masked rows of `result` with Python integers; flag results above 18 digits in `large`."""
     where = np.broadcast_to(rows, result.shape).nonzero()[0]
     if len(where) == 0:
         return
@@ -164,42 +165,42 @@ def _grown(value: Value, scale: int) -> tuple[I64, Mask]:
 
 
 def beyond(units: Array, target: DataType) -> Mask:
-    """Give where numbers have more digits than a decimal type."""
+    """Return a mask of the numbers that have more digits than a decimal type allows."""
     limit = 10**target.precision
     outside: Mask = (units >= limit) | (units <= -limit)
     return outside
 
 
 def floor(value: Value) -> Raised:
-    """Give the largest whole number not above, of scale 0."""
+    """Round down to scale 0."""
     return floor_to(value.data, value.type.scale, 0)[0], None
 
 
 def ceil(value: Value) -> Raised:
-    """Return the smallest whole number not below, of scale 0."""
+    """Round up to scale 0."""
     return -floor_to(-value.data, value.type.scale, 0)[0], None
 
 
 def truncate(value: Value, digits: Array | None) -> Raised:
-    """Keep so many digits after the point, rounding toward zero; the scale is unchanged."""
+    """Truncate to `digits` decimal places; the scale is unchanged."""
     scale, units = value.type.scale, value.data.astype(np.int64)
     places = 0 if digits is None else np.clip(digits.astype(np.int64), scale - 18, scale)
     return units - np.fmod(units, POWERS[scale - places]), None
 
 
 def round_half_away(value: Value, digits: Array | None) -> Raised:
-    """Round to so many digits after the point (before it, if negative); the scale stays."""
+    """Round to `digits` decimal places, which may be negative; the scale is unchanged."""
     scale = value.type.scale
     places = np.zeros(1, np.int64) if digits is None else np.clip(digits.astype(np.int64), -400, scale)
     rounded = round_to(value.data, scale, places)
-    # Back to the scale: at most one digit more than before, and 10**19 only of what is 0.
+    # Restore the scale. This adds at most one digit, and a factor of 10**19 occurs only for a result of 0.
     lost = np.minimum(scale - places, 19)
     units = rounded * np.where(lost > 18, 0, POWERS[np.minimum(lost, 18)])
     return units, raised(np.abs(units) > UNITS_MAX, Cause.OVERFLOW)
 
 
 def to_decimal(value: Value, target: DataType) -> Raised:
-    """Convert numbers to a decimal type: ties away from zero, of floats by their exact binary value."""
+    """Cast numbers to a decimal type. Ties, judged by a float's exact binary value, round away from zero."""
     if value.type.is_float:
         units, outside = _from_floats(value.data.astype(np.float64), target)
         cause = Cause.INVALID_CONVERSION
@@ -218,17 +219,17 @@ def _rescaled(value: Value, target: DataType) -> tuple[I64, Mask]:
 
 
 def _from_floats(floats: Array, target: DataType) -> tuple[I64, Mask]:
-    """Round to units: whole numbers of halves decide, which doubling the float gives exactly."""
+    """Round floats to units by counting half units, which is exact because doubling a float is."""
     with np.errstate(over="ignore"):
         halves, cut, too_low, too_high = floor_units(floats * 2.0, target.scale)
-    # At or above 0, a half rounds up; below 0 it rounds down unless something follows it.
+    # An odd count of halves rounds up, except for an exact negative tie, which rounds away from zero.
     up = (halves + 1) >> 1
     tie_below = (halves < 0) & (halves & 1 == 1) & ~cut
     return np.where(tie_below, halves >> 1, up), too_low | too_high
 
 
 def from_decimal(value: Value, target: DataType) -> Raised:
-    """Convert decimals to an integer type (digits after the point are cut off) or a float type."""
+    """Cast decimals to a float type or, by truncation, to an integer type."""
     if target.is_float:
         floats = to_floats(value.data, value.type.scale)
         return floats.astype(PHYSICAL[target]), None
@@ -239,7 +240,7 @@ def from_decimal(value: Value, target: DataType) -> Raised:
 
 
 def write(units: int, scale: int) -> str:
-    """Write a decimal with exactly its digits after the point."""
+    """Format a decimal with exactly `scale` digits after the point."""
     if scale == 0:
         return str(units)
     digits = str(abs(units)).rjust(scale + 1, "0")
@@ -247,7 +248,7 @@ def write(units: int, scale: int) -> str:
 
 
 def read(text: str, target: DataType) -> int | Cause:
-    """Read a text as units of a decimal type, rounding ties away from zero, or say why it cannot be."""
+    """Parse a string into decimal units, rounding ties away from zero, or return the error's cause."""
     found = None if len(text) > _TEXT_MAX else _TEXT.fullmatch(text)
     if found is None:
         return Cause.INVALID_CONVERSION
@@ -258,5 +259,5 @@ def read(text: str, target: DataType) -> int | Cause:
 
 
 def digit_errors(kind: DataType, units: Array) -> Errors | None:
-    """Mark numbers with more digits than their column's type."""
+    """Return errors for the numbers that have more digits than their type allows."""
     return raised(beyond(units, kind), Cause.OUT_OF_RANGE)

@@ -1,9 +1,7 @@
-"""Number distinct rows, and choose one row per group: the arithmetic of grouping.
+"""Vectorised building blocks of grouping: numbering distinct rows, and choosing each group's extreme row.
 
-Rules of the file: everything is vectorised, and exact: rows get one number only
-where all their values are equal (NULL to NULL, NaN to NaN, 0.0 to -0.0), never
-because hashes collide. Numbers ascend with the values' words, so that equal
-rows give equal numbers in whatever order they come.
+No hashing is involved, so rows share a number only if all their values are equal, where NULL equals NULL, NaN
+equals NaN and 0.0 equals -0.0. Numbers follow the sort order of the integer keys, not the order of the rows.
 """
 
 from __future__ import annotations
@@ -19,7 +17,7 @@ _SPAN_MAX = 1 << 62
 
 
 def words(value: Value) -> list[I64]:
-    """Give integers that are equal exactly where values are; two columns where there may be NULL."""
+    """Return integer columns that are equal exactly where the values are; NULLs add a second column."""
     data = value.data.astype(np.int64) if value.pool is not None else order_keys(value.data)
     if value.valid is None:
         return [data]
@@ -27,19 +25,9 @@ def words(value: Value) -> list[I64]:
 
 
 def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
-    """Number the distinct rows of some columns.
+    """Number the distinct rows of one or more integer columns.
 
-    Parameters
-    ----------
-    columns : sequence of ndarray of int64, shape (n,)
-        At least one.
-
-    Returns
-    -------
-    first : ndarray of int64, shape (n_distinct,)
-        A row of each distinct combination: the first one.
-    number : ndarray of int64, shape (n,)
-        Each row's combination.
+    Return the first row of each distinct combination, and each row's number.
     """
     if len(columns[0]) == 0:
         none = np.zeros(0, np.int64)
@@ -59,7 +47,7 @@ def factorise(columns: Sequence[I64]) -> tuple[I64, I64]:
 
 
 def _narrow(column: I64) -> tuple[I64, int]:
-    """Shift a column to begin at 0; gives it and its span, which may be too wide only if dense."""
+    """Shift a column to start at 0, or replace it by ranks if its range is too wide; also return the span."""
     low, high = int(column.min()), int(column.max())
     if high - low >= _SPAN_MAX:
         distinct, codes = np.unique(column, return_inverse=True)
@@ -76,22 +64,13 @@ def _densify(number: I64, span: int) -> tuple[I64, I64]:
     seen[number] = True
     dense = (np.cumsum(seen) - 1)[number]
     first = np.empty(int(np.count_nonzero(seen)), np.int64)
-    # Of several rows with one number the last assignment stays: that of the first row.
+    # Assign in reverse: the last assignment wins, so each number gets its first row.
     first[dense[::-1]] = np.arange(n - 1, -1, -1)
     return first, dense
 
 
 def best_rows(groups: I64, n_groups: int, keys: I64, *, greatest: bool) -> I64:
-    """Give one row of each group that has any: that of the least or the greatest key.
-
-    Parameters
-    ----------
-    groups : ndarray of int64, shape (n,)
-        From 0 to below `n_groups`.
-    n_groups : int
-    keys : ndarray of int64, shape (n,)
-    greatest : bool
-    """
+    """Return for each non-empty group the first row with its least or greatest key."""
     best = np.full(n_groups, KEY_MIN if greatest else KEY_MAX, np.int64)
     (np.maximum if greatest else np.minimum).at(best, groups, keys)
     at = (keys == best[groups]).nonzero()[0]

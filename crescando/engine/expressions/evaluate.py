@@ -1,10 +1,12 @@
-"""Evaluate typed terms over frames, in SQL's three-valued logic plus ERROR.
+"""The vectorised evaluator of typed expressions (`Term`), in SQL's three-valued logic extended with ERROR.
 
-Rules of the file: the rules of truth live here. ERROR is combined without order:
-AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, OR the maximum in FALSE <
-ERROR < UNKNOWN < TRUE, and every other operator is an ERROR if an argument is
-(CASE only up to the branch that the row takes). NULL arguments make NULL
-results, and an operation fails only on rows whose arguments are known.
+A failure such as division by zero is a per-row value, so results do not depend on evaluation order:
+
+- AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
+- Any other operator yields ERROR if an argument does; CASE considers only the arguments that the row reaches.
+- A strict operator yields NULL for a NULL argument, and can fail only on rows whose arguments are all known.
+
+`engine/scalar/` implements the same rules for single rows.
 """
 
 from __future__ import annotations
@@ -54,7 +56,7 @@ BOOL = DataType.BOOL
 
 
 def evaluate(term: Term, frame: Frame) -> Value:
-    """Give a term's value on every row of a frame; shape (n_rows,), or (1,) for a constant."""
+    """Evaluate an expression on every row of a frame; a constant result may have length 1."""
     if isinstance(term, ColumnRef):
         return frame.column(term.column)
     if isinstance(term, Parameter):
@@ -80,7 +82,7 @@ def evaluate(term: Term, frame: Frame) -> Value:
 
 
 def _in_pieces(term: Apply, frame: Frame, pieces: list[I64]) -> Value:
-    """Evaluate a strict non-string term, holding the intermediate strings of one piece at a time."""
+    """Evaluate a strict non-string expression in chunks, to bound the memory of its intermediate strings."""
     parts = []
     for piece in pieces:
         rows = piece if frame.rows is None else frame.rows[piece]
@@ -120,7 +122,7 @@ def _result(
     error: Errors | None = None,
     pool: Pool | None = None,
 ) -> Value:
-    """Give a strict operator's result; raised errors count where all arguments are known."""
+    """Build a strict operator's result, keeping new errors only on rows whose arguments are all known."""
     valid, before = _combined(values)
     if error is not None:
         if valid is not None:
@@ -131,7 +133,7 @@ def _result(
 
 
 def compare(op: str, left: Value, right: Value) -> Mask:
-    """Give where ``left op right`` holds, rows that are NULL or ERROR left arbitrary."""
+    """Return ``left op right``; the result is arbitrary on NULL and ERROR rows."""
     a, b = left.data, right.data
     if left.type.is_textual:
         unify = unify_equality if op in ("=", "<>") else unify_order
@@ -180,7 +182,7 @@ def _in(term: Apply, frame: Frame) -> Value:
     lists = frame.constants.many(parameter)
     found = is_member(value, lists, frame.operations)
     empty = (lists.offsets[1:] == lists.offsets[:-1]) & ~lists.has_null
-    # x IN () is FALSE even for NULL; else NULL on either side leaves "not found" unknown.
+    # x IN () is FALSE even for NULL. Otherwise a miss is UNKNOWN if x is NULL or the list has a NULL.
     known = empty[frame.operations] | (found | ~lists.has_null[frame.operations])
     if value.valid is not None:
         known = np.where(value.valid, known, empty[frame.operations])
@@ -222,10 +224,9 @@ def _or(term: Apply, frame: Frame) -> Value:
 
 
 def _junction(terms: tuple[Term, ...], frame: Frame, *, dominant: bool) -> Value:
-    """Fold AND (`dominant` False) or OR (`dominant` True).
+    """Evaluate AND (`dominant` is False) or OR (`dominant` is True).
 
-    The dominant truth decides wherever it occurs; then UNKNOWN beats ERROR in
-    both algebras, and ERROR beats the other truth.
+    For both, the precedence is: the dominant value, then UNKNOWN, then ERROR, then the other truth value.
     """
     decided: Any = np.zeros(1, np.bool_)
     unknown: Any = np.zeros(1, np.bool_)
@@ -372,7 +373,7 @@ def _coalesce(term: Apply, frame: Frame) -> Value:
         chosen.take(undecided if value.valid is None else undecided & value.valid, value)
         undecided = np.zeros(1, np.bool_) if value.valid is None else undecided & ~value.valid
     found = chosen.value()
-    # A number may be known, and too large for the type that all of them share.
+    # The chosen number may itself overflow the common type.
     found.error = first_cause(error, found.error)
     return found
 
@@ -428,13 +429,11 @@ def _case(term: Apply, frame: Frame) -> Value:
 
 
 class _Chosen:
-    """One of several values for each row, converted to one type; NULL where none is taken.
+    """Builds the result of CASE, COALESCE, GREATEST or LEAST by selecting one branch for each row.
 
-    They are taken one after the other, so that thousands of branches need the memory of one.
-
-    Parameters
-    ----------
-    kind : DataType
+    Branches are cast to the result type and merged one at a time, so thousands of them need the memory of
+    one.
+    Rows that no branch fills are NULL.
     """
 
     def __init__(self, kind: DataType) -> None:
@@ -446,7 +445,7 @@ class _Chosen:
         self._error: Errors = np.zeros(1, np.uint8)
 
     def take(self, mask: Mask, value: Value) -> None:
-        """Take a value for some rows, replacing what they have."""
+        """Overwrite the masked rows with a branch's value."""
         value = self._in_one_pool(value) if self._kind.is_textual else convert(value, self._kind)
         self._data = np.where(mask, value.data, self._data)
         self._valid = np.where(mask, True if value.valid is None else value.valid, self._valid)
@@ -465,7 +464,7 @@ class _Chosen:
         return recode(value, self._pool)
 
     def value(self) -> Value:
-        """Give what was taken."""
+        """Return the merged result."""
         shape = np.broadcast_shapes(self._data.shape, self._valid.shape, self._error.shape)
         valid = None if self._valid.all() else self._valid
         error = self._error if self._error.any() else None
@@ -534,5 +533,5 @@ def satisfied(terms: tuple[Term, ...], frame: Frame) -> tuple[Mask, Errors | Non
 
 
 def null_error(value: Value) -> Errors | None:
-    """Give an error for each row that is NULL (for columns that are not nullable)."""
+    """Return an error for each NULL row, for a column that is not nullable."""
     return None if value.valid is None else raised(~value.valid, Cause.NULL_VALUE)

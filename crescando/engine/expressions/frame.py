@@ -1,8 +1,7 @@
-"""What a term is evaluated against: rows of a source paired with operations.
+"""The input of expression evaluation: table rows paired with the parameters of operations.
 
-Rules of the file: a frame is either *wide* (every row of a source, with the
-constants of one operation) or made of *pairs* (row i of the frame is one row of
-the source and one operation). Terms cannot tell the difference.
+A frame can hold all rows of a source with one operation's parameters, or arbitrary (row, operation) pairs.
+The evaluator treats both the same way.
 """
 
 from __future__ import annotations
@@ -19,15 +18,15 @@ from crescando.engine.statement.shape import Parameter
 
 
 class Source(Protocol):
-    """Some rows of a table: a block of a segment, row images, snapshots."""
+    """Rows that can be read by column, such as a block of a segment or the results of replayed writes."""
 
     @property
     def n_rows(self) -> int:
-        """How many rows."""
+        """The number of rows."""
         ...
 
     def column(self, column_id: int) -> Value:
-        """Give one column, by catalog id; shape (n_rows,)."""
+        """Return one column by its catalog id."""
         ...
 
 
@@ -37,26 +36,20 @@ class Gathering:
     __slots__ = ()
 
     def take(self, column_id: int, rows: I64) -> Value:
-        """Return some rows of one column."""
+        """Return the given rows of one column."""
         raise NotImplementedError
 
 
 def taken(source: Source, column_id: int, rows: I64) -> Value:
-    """Give one column of some rows of a source."""
-    # A segment's values may have to be worked out, all of which would take longer.
+    """Return the given rows of one column of any source."""
+    # Avoid decoding the whole column where possible.
     return (
         source.take(column_id, rows) if isinstance(source, Gathering) else source.column(column_id).take(rows)
     )
 
 
 class Selection:
-    """Some rows of another source, each column gathered once.
-
-    Parameters
-    ----------
-    source : Source
-    rows : ndarray of int64, shape (n_rows,)
-    """
+    """A subset of another source's rows. Each column is gathered on first use."""
 
     __slots__ = ("_columns", "_rows", "_source")
 
@@ -67,11 +60,11 @@ class Selection:
 
     @property
     def n_rows(self) -> int:
-        """How many rows."""
+        """The number of rows."""
         return len(self._rows)
 
     def column(self, column_id: int) -> Value:
-        """Give one column; shape (n_rows,)."""
+        """Return one column by its catalog id."""
         found = self._columns.get(column_id)
         if found is None:
             found = self._columns[column_id] = taken(self._source, column_id, self._rows)
@@ -79,17 +72,11 @@ class Selection:
 
 
 class Frame:
-    """Rows of a source paired with the constants of operations.
+    """Rows of a source, each paired with an operation.
 
-    Parameters
-    ----------
-    source : Source
-    constants : Constants
-    rows : ndarray of int64, shape (n,), or None
-        Row of the source per row of the frame; None for every row once.
-    operations : ndarray of int64, shape (n,), or int
-        Operation, as an index into `constants`, per row of the frame or for all.
-    evaluator : Evaluator
+    `rows` gives the source row of each frame row, or is None for all rows in order. `operations` gives each
+    frame
+    row's operation as an index into `constants`, or is a single index for all of them.
     """
 
     __slots__ = ("_columns", "constants", "evaluator", "n_rows", "operations", "rows", "source")
@@ -111,7 +98,7 @@ class Frame:
         self._columns: dict[int, Value] = {}
 
     def column(self, column_id: int) -> Value:
-        """Give a column for the frame's rows; shape (n_rows,)."""
+        """Return a column for the frame's rows."""
         found = self._columns.get(column_id)
         if found is None:
             if self.rows is None:
@@ -122,7 +109,7 @@ class Frame:
         return found
 
     def parameter(self, parameter: Parameter) -> Value:
-        """Give a parameter for the frame's rows; shape (n_rows,), or (1,) in a wide frame."""
+        """Return a parameter for the frame's rows; it has length 1 if they share one operation."""
         value = self.constants.scalar(parameter)
         if isinstance(self.operations, int):
             return value.take(np.array([self.operations]))

@@ -23,14 +23,14 @@ OPERATORS_MIN = 3
 """Below this, one temporary array per operator is cheaper than a call (measured)."""
 
 OPERANDS_MAX = 16
-"""numexpr refuses a few dozen operands; a wider tree is split: NumPy works its top, and its parts are
-fused as far as they are narrow enough."""
+"""numexpr rejects a few dozen operands. NumPy evaluates the top of a wider tree, and its subtrees are fused.
+"""
 
 ROWS_MIN = 32_768
-"""Below this NumPy's temporaries stay in the cache and win (measured)."""
+"""Below this, NumPy is faster because its temporaries stay in the cache (measured)."""
 
 _PIECE = 2_000
-"""Rows per call: numexpr wakes its threads from 2,048 rows on (measured by their CPU time)."""
+"""Rows per call. From 2,048 rows on, numexpr wakes its threads (measured by their CPU time)."""
 
 _PROGRAMS_MAX = 1_024
 
@@ -43,15 +43,15 @@ _DECLARED: dict[np.dtype[Any], type[Any]] = {
 
 
 class Evaluator:
-    """Compiles and keeps fused programs; any number of threads may use it."""
+    """Compiles, caches and runs numexpr programs. Thread-safe."""
 
     def __init__(self) -> None:
-        # Taking from and adding to a list are atomic, so that no lock is needed.
+        # List pop and append are atomic, so no lock is needed.
         self._programs: dict[tuple[Any, ...], list[Any]] = {}
         self._plans: dict[int, tuple[Term, tuple[str, tuple[Term, ...]] | None]] = {}
 
     def plan(self, term: Apply) -> tuple[str, tuple[Term, ...]] | None:
-        """Give a tree's program text and the sub-terms it takes, or None if NumPy is to run it."""
+        """Return an expression's numexpr source and its operands, or None if NumPy should evaluate it."""
         found = self._plans.get(id(term))
         if found is not None and found[0] is term:
             return found[1]
@@ -84,13 +84,13 @@ class Evaluator:
             piece = slice(start, min(start + _PIECE, n_rows))
             pieces = [operand if len(operand) == 1 else operand[piece] for operand in operands]
             program(*pieces, out=result[piece], ex_uses_vml=False)
-        # Not if it failed: what state its buffers are in then is unknown.
+        # A program that raised is not reused, because the state of its buffers is unknown.
         stock.append(program)
         return result
 
 
 def _write(term: Term, operands: list[Term]) -> tuple[str, int]:
-    """Write a tree as text; equal sub-terms share one operand."""
+    """Return an expression's numexpr source and operator count, adding each new operand to `operands`."""
     fused = isinstance(term, Apply) and term.op in _FUSED and term.type is DataType.FLOAT64
     if not fused or len(operands) > OPERANDS_MAX:
         if term not in operands:

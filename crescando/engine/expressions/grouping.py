@@ -1,10 +1,11 @@
-"""GROUP BY: the groups of many reads and their aggregates, kept as arrays.
+"""GROUP BY for many reads at once, with groups and aggregates held in arrays.
 
-Rules of the file: rows are factorised piece by piece, and a piece's groups are
-appended under provisional numbers; now and then all that was appended is
-factorised again, so that equal groups become one. The same merging serves
-clients, whose pieces are scopes. NULL is a group of its own, NaN equals NaN and
--0.0 equals 0.0. The order of groups means nothing.
+Each chunk of rows is grouped on its own, and its groups are appended under provisional numbers. Once their
+count has doubled, they are *compacted*: grouped again, so that equal ones merge. The client merges the
+results
+of several scopes likewise, with `merge_groups`.
+
+NULL forms a group, NaN equals NaN, and -0.0 equals 0.0. The order of groups is unspecified.
 """
 
 from __future__ import annotations
@@ -27,21 +28,18 @@ from crescando.engine.expressions.values import Value, concatenate, from_column,
 from crescando.engine.statement.shape import Aggregate, Column
 
 GROUPS_MAX = 1 << 22
-"""Groups, and distinct values, that one read may have in one process's scope; a bound
-for memory: some hundred MiB. Beyond it the read fails, alone."""
+"""The most groups, or distinct values, that one read may have in one process's scope, which bounds memory to
+a
+few hundred MiB. A read that exceeds it fails without affecting the others.
+"""
 
 _PENDING_MIN = 1 << 16
 
 
 class Grouping:
-    """The groups of some reads of one shape, as they grow.
+    """Accumulates the groups of `n_operations` reads of one shape.
 
-    Parameters
-    ----------
-    aggregates : sequence of Aggregate
-    n_keys : int
-        Grouping terms; without any each read is one group.
-    n_operations : int
+    `n_keys` is the number of GROUP BY expressions. Without any, each read is one group.
     """
 
     def __init__(self, aggregates: Sequence[Aggregate], n_keys: int, n_operations: int) -> None:
@@ -55,7 +53,7 @@ class Grouping:
         self._n_checked = 0
         only_counts = not n_keys and all(aggregate.term is None for aggregate in aggregates)
         self.counts = np.zeros(n_operations, np.int64) if only_counts else None
-        """The rows of each read if it is an ungrouped count(*), which needs no accumulator."""
+        """The row count of each read if all aggregates are ungrouped count(*), which needs no accumulator."""
 
     @property
     def n_entries(self) -> int:
@@ -63,15 +61,9 @@ class Grouping:
         return self._n_groups + sum(each.n_entries for each in self._accumulators)
 
     def add(self, operations: I64, keys: Sequence[Value], values: Sequence[Value | None]) -> None:
-        """Add rows.
+        """Add rows, given each row's read, grouping keys and aggregate arguments (None for count(*)).
 
-        Parameters
-        ----------
-        operations : ndarray of int64, shape (n,)
-        keys : sequence of Value, shape (n,)
-            The grouping terms, without errors.
-        values : sequence of Value or None, shape (n,)
-            The aggregates' arguments, without errors; None for count(*).
+        Keys and arguments must have no errors.
         """
         if self.counts is not None:
             self.counts += np.bincount(operations, minlength=self._n_operations)
@@ -89,7 +81,7 @@ class Grouping:
         self._compact_if_many()
 
     def add_groups(self, operations: I64, keys: list[Value], accumulators: Sequence[Accumulator]) -> None:
-        """Add the same distinct, already aggregated groups to each of some reads."""
+        """Add the same distinct, already aggregated groups to each of the given reads."""
         for operation in operations.tolist():
             for accumulator, other in zip(self._accumulators, accumulators, strict=True):
                 accumulator.join(other, self._n_groups if keys else operation)
@@ -112,7 +104,7 @@ class Grouping:
             self._compact_if_many()
 
     def join(self, others: Grouping) -> None:
-        """Add the groups of the same reads that were counted elsewhere."""
+        """Merge in the groups that another part of the scan accumulated for the same reads."""
         if self.counts is not None and others.counts is not None:
             self.counts += others.counts
         first = self._n_groups if self._n_keys else 0
@@ -129,9 +121,9 @@ class Grouping:
             self._compact()
 
     def crowded(self, *, is_last: bool = False) -> list[int]:
-        """Give the reads with more than `GROUPS_MAX` groups or distinct values, so far.
+        """Return the reads that have more than `GROUPS_MAX` groups or distinct values so far.
 
-        Looks only when all reads together have grown to twice what they were, or at the end.
+        Counting requires a compaction, so it is skipped until the total has doubled, unless `is_last` is set.
         """
         size = max([self._n_groups, *(accumulator.n_entries for accumulator in self._accumulators)])
         if size <= GROUPS_MAX or (size <= 2 * self._n_checked and not is_last):
@@ -150,19 +142,19 @@ class Grouping:
         return [int(operation) for operation in crowded.nonzero()[0]]
 
     def drop(self, operations: Sequence[int]) -> None:
-        """Forget the groups of some reads."""
+        """Discard the groups of the given reads."""
         place = np.arange(self._n_operations)
         place[list(operations)] = -1
         self._number(place, self._n_operations, keeps_operations=True)
 
     def _owners(self) -> I64:
-        """Give the read of each group."""
+        """Return the read of each group."""
         if not self._n_keys:
             return np.arange(self._n_operations)
         return np.concatenate([np.zeros(0, np.int64), *self._operations])
 
     def _compact(self) -> None:
-        """Make one of groups that are equal."""
+        """Merge equal groups."""
         if len(self._operations) > 1:
             owners = self._owners()
             keys = self._joined()
@@ -178,19 +170,12 @@ class Grouping:
         return [concatenate([keys[place] for keys in self._keys], lengths) for place in range(self._n_keys)]
 
     def lay_out(self, place: I64, n_places: int) -> tuple[I64, list[Value], list[States]]:
-        """Give all groups, read by read; ends the counting.
+        """Finish accumulating, and return the offsets, keys and partial states of all groups, ordered by
+        read.
 
-        Parameters
-        ----------
-        place : ndarray of int64, shape (n_operations,)
-            Where in the layout each read's groups lie; below 0 to leave them out.
-        n_places : int
-
-        Returns
-        -------
-        offsets : ndarray of int64, shape (n_places + 1,)
-        keys : list of Value, empty if nothing was grouped
-        states : list of States
+        `slots` gives each read's position in the output, or a negative number to omit it. The groups of slot
+        s are
+        ``offsets[s]:offsets[s + 1]``. The list of keys is empty if nothing was grouped.
         """
         if self.counts is not None:
             counts = np.zeros(n_places + 1, np.int64)
@@ -225,18 +210,9 @@ class Grouping:
 def merge_groups(
     pieces: Sequence[tuple[int, Sequence[Column], Sequence[States]]],
 ) -> tuple[int, list[Column], list[States]]:
-    """Merge what several processes gave for one read.
+    """Merge one read's partial results, of which there is one per scope and at least one.
 
-    Parameters
-    ----------
-    pieces : sequence of (n_groups, keys, states)
-        At least one; each with the groups of one scope.
-
-    Returns
-    -------
-    n_groups : int
-    keys : list of Column, each of `n_groups` rows
-    states : list of States
+    Each of them, like the result, is ``(n_groups, key columns, states)``.
     """
     if len(pieces) == 1 and pieces[0][0] == 1:
         return 1, list(pieces[0][1]), list(pieces[0][2])

@@ -1,8 +1,7 @@
-"""IN: whether a value is in the list of its operation, for many operations at once.
+"""The IN operator, for many operations that each have their own list.
 
-Rules of the file: lists are folded into the value's own order keys exactly (a
-constant that the type cannot hold is in no column), so that IN agrees with =
-on every value: NaN, both zeros, full-length strings, int64 against float.
+List items are converted exactly to the tested value's order keys, so IN agrees with = on every value,
+including NaN, both zeros, long strings, and int64 against float.
 """
 
 from __future__ import annotations
@@ -15,10 +14,9 @@ from crescando.engine.expressions.values import Value
 
 
 def list_keys(value: Value, lists: Lists) -> tuple[I64, I64]:
-    """Give the list values as keys of `value`'s type, and the operation each belongs to.
+    """Return the list items as order keys of `value`'s type, and the operation of each.
 
-    For strings keys are codes of `value`'s pool. Constants that no value of the
-    type equals are left out.
+    For strings the keys are codes in `value`'s dictionary. Items that no value can equal are omitted.
     """
     owners = np.repeat(np.arange(len(lists.offsets) - 1), np.diff(lists.offsets))
     constants = lists.values
@@ -33,7 +31,7 @@ def list_keys(value: Value, lists: Lists) -> tuple[I64, I64]:
 
 
 def is_member(value: Value, lists: Lists, operations: I64 | int) -> Mask:
-    """Give where values are in their operation's list; NULL and ERROR rows are arbitrary."""
+    """Return whether each value is in its operation's list; arbitrary on NULL and ERROR rows."""
     keys, owners = list_keys(value, lists)
     data = value.data.astype(np.int64) if value.type.is_textual else order_keys(value.data)
     if isinstance(operations, int):
@@ -41,7 +39,7 @@ def is_member(value: Value, lists: Lists, operations: I64 | int) -> Mask:
     distinct = np.unique(keys)
     if len(distinct) == 0:
         return np.zeros(len(operations), np.bool_)
-    # A pair (operation, key) becomes one number, since keys are numbered densely.
+    # Number the keys densely, so that an (operation, key) pair fits one integer.
     place = np.searchsorted(distinct, data)
     place[place == len(distinct)] = 0
     present = distinct[place] == data

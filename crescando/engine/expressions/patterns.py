@@ -25,15 +25,12 @@ _FOLDING_BYTES = [0xC4, 0xC5, 0xE2]
 
 
 def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -> Callable[[str], bool]:
-    """Compile a LIKE pattern to a matcher whose time is bounded by length times pattern.
+    """Compile a LIKE pattern to a matcher whose time is bounded by string length times pattern length.
 
-    The pieces between ``%`` are found left to right, each at its first place;
-    that is right because each takes the least it can.
+    The segments between ``%`` signs are matched left to right. Taking the earliest match of each is correct,
+    because it leaves the most room for the rest.
 
-    Raises
-    ------
-    ValueError
-        If `escape` is longer than one character, or the pattern ends with it.
+    Raise `ValueError` if `escape` is longer than one character, or if the pattern ends with it.
     """
     if len(escape) > 1:
         raise ValueError("the escape string must be empty or one character")
@@ -51,7 +48,7 @@ def like_matcher(pattern: str, escape: str = "", *, ignore_case: bool = False) -
             pieces[-1].append("." if character == "_" else re.escape(character))
 
     def compiled(piece: list[str]) -> re.Pattern[str]:
-        # A piece has a fixed length, so that a search is linear in the string.
+        # A segment has a fixed length, so a search is linear in the string's length.
         return re.compile("".join(piece), re.DOTALL | re.IGNORECASE if ignore_case else re.DOTALL)
 
     if len(pieces) == 1:
@@ -119,13 +116,13 @@ class Automata:
 
     @staticmethod
     def fit(pattern: str, *, ignore_case: bool = False) -> bool:
-        """Whether a pattern can be part of automata."""
+        """Return whether a pattern is simple and short enough for an automaton."""
         if len(pattern) > 2 * _WORD_BITS or (ignore_case and not pattern.isascii()):
             return False
         return len(pattern.encode()) - pattern.count("%") < _WORD_BITS
 
     def run(self, pool: Pool, codes: NDArray[Any]) -> U32:
-        """Return the final words for some strings; shape (n_words, len(codes))."""
+        """Return the final state words for the given strings; shape (n_words, len(codes))."""
         if len(pool) < len(codes) // 2:
             return self.run(pool, np.arange(len(pool))).take(codes, axis=1)
         heap, starts, lengths = pool.slices(codes)

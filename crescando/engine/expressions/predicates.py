@@ -24,7 +24,7 @@ ROWS_MIN = 256
 """Fewer rows do not repay compiling a program."""
 
 ROWS_MAX = 4_096
-"""Beside the compiled kernels, numexpr is used only up to here, where it is faster than NumPy (measured)."""
+"""With the compiled kernels, numexpr is used only up to this many rows, where it beats NumPy (measured)."""
 
 _OPERANDS_MAX = 31
 """numexpr limits the number of operands; wider predicates run as several programs."""
@@ -128,7 +128,7 @@ def _leaves(terms: Sequence[Term]) -> Iterator[Term]:
 
 
 def _is_comparison(term: Apply) -> bool:
-    """Return whether a term is a comparison that numexpr gets right; it would round integers to floats."""
+    """Return whether numexpr evaluates this comparison exactly; it would round integers mixed with floats."""
     if term.op not in _NEGATED:
         return False
     left, right = term.args[0].type, term.args[1].type

@@ -12,7 +12,7 @@ from crescando.engine.statement.shape import Column, Scalar
 from crescando.schema import DataType
 
 EXACT = decimal.Context(prec=28)
-"""Of our own, since the caller may have set another precision for the thread."""
+"""A private context, because the application may have changed the thread's decimal precision."""
 
 EPOCH = dt.datetime(1970, 1, 1, tzinfo=dt.UTC)
 
@@ -20,7 +20,7 @@ EPOCH_NTZ = EPOCH.replace(tzinfo=None)
 
 
 def python_value(kind: DataType, value: Scalar) -> object:
-    """Give a physical value as Python has it: dates, timestamps in UTC, and decimals."""
+    """Convert a stored value to Python; only dates, timestamps and decimals change."""
     if value is None:
         return None
     if kind is DataType.DATE:
@@ -37,10 +37,10 @@ TEMPORAL = (DataType.DATE, DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
 
 
 def python_values(column: Column) -> list[Any]:
-    """Give a column's values as Python has them: None, bool, int, float, Decimal, str, date or datetime."""
+    """Convert a column to Python objects: None, bool, int, float, Decimal, str, bytes, date or datetime."""
     if not (column.type.is_decimal or column.type in TEMPORAL):
         return column.to_list()
-    # Instants and prices repeat more often than not; each distinct one is built once.
+    # Timestamps and prices often repeat, so each distinct value is converted once.
     distinct, inverse = np.unique(column.values, return_inverse=True)
     built = [python_value(column.type, value) for value in distinct.tolist()]
     values: list[Any] = [built[index] for index in inverse.tolist()]

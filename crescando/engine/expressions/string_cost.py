@@ -27,7 +27,7 @@ _FORMATTED_MAX = 48.0
 
 
 def calls(terms: Sequence[Term], operators: frozenset[str]) -> list[Apply]:
-    """Return the outermost calls of some operators."""
+    """Return the outermost calls of the given operators."""
     found, pending = [], list(terms)
     while pending:
         term = pending.pop()
@@ -87,14 +87,14 @@ class _Estimate:
 
     def _count(self, term: Term) -> Any:
         if calls((term,), _COSTLY):
-            # Evaluating it would be the very work that is to be divided.
+            # Assume the worst, because evaluating the count would itself be expensive.
             return _RESULT_MAX
         counts = self._evaluate(term, self._frame).data
         return np.maximum(counts.astype(np.float64), 0.0) if self._per_row else float(counts.max(initial=0))
 
 
 def partition(terms: Sequence[Term], frame: Frame, evaluate: Evaluate) -> list[I64] | None:
-    """Implement `string_work.pieces`; `evaluate` is a parameter because its module calls this one."""
+    """Implement `string_work.chunks`. `evaluate` is a parameter to avoid an import cycle."""
     costly, n_rows = calls(terms, _COSTLY), frame.n_rows
     if not costly or n_rows == 0:
         return None

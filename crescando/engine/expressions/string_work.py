@@ -1,4 +1,4 @@
-"""Divide expensive string work so that a read can be cancelled between the pieces."""
+"""Divide expensive string work into chunks, between which a read can be cancelled."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from crescando.engine.statement.shape import Term
 
 
 def pieces(terms: Sequence[Term], frame: Frame) -> list[I64] | None:
-    """Partition a frame's rows, or return None if the terms are cheap to evaluate on all of them.
+    """Partition a frame's rows, or return None if the expressions are cheap to evaluate on all of them.
 
-    Each piece costs at most `string_cost.PIECE_COST` or is one distinct combination of arguments.
+    Each chunk costs at most `string_cost.CHUNK_COST` or is one distinct combination of arguments.
     """
     return partition(terms, frame, evaluate)

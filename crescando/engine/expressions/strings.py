@@ -1,7 +1,9 @@
-"""Functions of strings, computed once per distinct text and never once per row.
+"""Vectorised LIKE, case conversion, length, concatenation, substring and casts for dictionary-encoded
+strings.
 
-Rules of the file: code points everywhere; LIKE has no default escape character
-and never backtracks, so that no pattern is slow; conversions from text are strict.
+Functions take a dictionary and codes, and work per distinct string where that is cheaper than per row. String
+results get a new dictionary. Positions and lengths count code points. LIKE has no default escape character,
+and casts from strings are strict. The remaining string functions are in `string_functions`.
 """
 
 from __future__ import annotations
@@ -47,7 +49,7 @@ _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 
 
 def used_texts(pool: Pool, codes: Array) -> tuple[list[Any], I64]:
-    """Give the distinct texts among some rows and each row's index into them."""
+    """Return decoded strings that include those of `codes`, and each row's index into them."""
     if len(pool) <= len(codes):
         return pool.texts.to_list(), codes.astype(np.int64, copy=False)
     used, index = np.unique(codes, return_inverse=True)
@@ -55,7 +57,7 @@ def used_texts(pool: Pool, codes: Array) -> tuple[list[Any], I64]:
 
 
 def map_texts(pool: Pool, codes: Array, function: Callable[[str], str]) -> tuple[Pool, I64]:
-    """Apply a function to every text; results get a pool of their own."""
+    """Apply a function once per distinct string; return a new dictionary and each row's code."""
     texts, index = used_texts(pool, codes)
     target = Pool()
     return target, target.intern(map(function, texts))[index]
@@ -74,14 +76,14 @@ def change_case(pool: Pool, codes: Array, *, upper: bool) -> tuple[Pool, I64]:
 
 
 def _used_codes(pool: Pool, codes: Array) -> tuple[Array, Array]:
-    """Return codes that cover some rows, not necessarily distinct ones, and each row's index into them."""
+    """Return codes that include all of `codes`, not necessarily distinct, and each row's index into them."""
     if pool.longest > _SHORT_BYTES:
         return distinct_codes(codes, len(pool))
     return (np.arange(len(pool)), codes) if len(pool) <= len(codes) else (codes, np.arange(len(codes)))
 
 
 def lengths(pool: Pool, codes: Array) -> I64:
-    """Give lengths in code points (or bytes)."""
+    """Return the lengths in code points, or in bytes for binary strings."""
     used, index = _used_codes(pool, codes)
     return pool.take(used).lengths_in_points()[index]
 
@@ -89,7 +91,7 @@ def lengths(pool: Pool, codes: Array) -> I64:
 def concatenate_texts(
     left: Pool, left_codes: Array, right: Pool, right_codes: Array
 ) -> tuple[Pool, I64, Errors | None]:
-    """Join texts row by row, once per distinct pair; longer ones than `TEXT_MAX` overflow."""
+    """Concatenate strings, once per distinct pair. A result longer than `TEXT_MAX` is an OVERFLOW error."""
     a, b = np.broadcast_arrays(left_codes.astype(np.int64), right_codes.astype(np.int64))
     pairs, index = np.unique(a * len(right) + b, return_inverse=True)
     target = Pool(binary=left.binary)
@@ -104,10 +106,7 @@ def concatenate_texts(
 def substrings(
     pool: Pool, codes: Array, starts: Array, counts: Array | None
 ) -> tuple[Pool, I64, Errors | None]:
-    """Give code points (or bytes) ``start …`` (from 1), at most `counts` of them, clipped to the text.
-
-    A negative count is an error.
-    """
+    """Return up to `counts` code points (or bytes) from 1-based `starts`. A negative count is an error."""
     if len(starts) == 1 and (counts is None or (len(counts) == 1 and counts[0] >= 0)):
         start = int(starts[0])
         part = slice(max(start, 1) - 1, None if counts is None else max(start + int(counts[0]) - 1, 0))
@@ -140,7 +139,7 @@ def substrings(
 
 
 def like(pool: Pool, codes: Array, patterns: Pool, pattern_codes: Array) -> NDArray[np.bool_]:
-    """Give where texts match patterns, row by row."""
+    """Return whether each row's string matches its LIKE pattern."""
     if len(pattern_codes) == 1:
         (pattern,) = patterns.decode(pattern_codes)
         ends = literal_ends(pattern)
@@ -182,9 +181,9 @@ def like_quickly(pool: Pool, codes: Array, pattern: str, *, ignore_case: bool = 
 
 
 def literal_ends(pattern: str) -> tuple[str, str | None] | None:
-    """Give the beginning and the end that a LIKE pattern demands, if it demands nothing else.
+    """Return the prefix and suffix of a LIKE pattern of the form ``prefix%suffix``, or None for other forms.
 
-    The end is None for a pattern without wildcards, which is the whole text.
+    A pattern without wildcards yields ``(pattern, None)``.
     """
     pieces = pattern.split("%")
     if "_" in pattern or len(pieces) > 2:
@@ -193,20 +192,15 @@ def literal_ends(pattern: str) -> tuple[str, str | None] | None:
 
 
 def literal_heads(patterns: Pool) -> tuple[I64, Mask, Mask]:
-    """Give how LIKE patterns begin, by their codes.
+    """Analyse the literal prefix of each LIKE pattern in a dictionary.
 
-    Returns
-    -------
-    n_bytes : ndarray of int64, shape (len(patterns),)
-        How many bytes stand before the first wildcard.
-    is_whole : ndarray of bool
-        Whether there is no wildcard.
-    is_settled : ndarray of bool
-        Whether the pattern demands nothing else: it has no wildcard, or one ``%`` at its end.
+    Return three arrays indexed by code: the number of bytes before the first wildcard; whether there is no
+    wildcard; and whether the prefix alone decides a match, because there is no wildcard or only a final
+    ``%``.
     """
     texts = patterns.texts
     starts, lengths = texts.starts, texts.lengths
-    # Wildcards are ASCII, and so no part of another code point.
+    # Wildcards are ASCII, so these bytes never occur inside another code point.
     heap = np.append(texts.heap, np.uint8(ord("%")))
     wildcards = ((heap == ord("%")) | (heap == ord("_"))).nonzero()[0]
     first = wildcards[np.searchsorted(wildcards, starts)]
@@ -216,13 +210,9 @@ def literal_heads(patterns: Pool) -> tuple[I64, Mask, Mask]:
 
 
 def like_bounds(pool: Pool, patterns: Pool) -> tuple[I64, I64]:
-    """Give for each pattern the closed interval of a pool's ranks outside which nothing matches it.
+    """Return for each pattern's code a closed interval of dictionary ranks that contains all its matches.
 
-    Returns
-    -------
-    low, high : ndarray of int64, shape (len(patterns),)
-        By the patterns' codes; empty where ``low > high``. Everything inside matches a
-        pattern that is settled by its head; see `literal_heads`.
+    It is empty where ``low > high``, and exact if the prefix alone decides a match; see `literal_prefixes`.
     """
     n_bytes, is_whole, _ = literal_heads(patterns)
     low, high = pool.spans_of(patterns.texts, patterns.texts.starts, n_bytes, ~is_whole)
@@ -230,7 +220,7 @@ def like_bounds(pool: Pool, patterns: Pool) -> tuple[I64, I64]:
 
 
 def _has_ends(pool: Pool, codes: Array, beginning: str, end: str | None) -> NDArray[np.bool_]:
-    """Give where texts begin and end with literals, which do not overlap; None: where they are equal."""
+    """Return whether each string matches ``prefix%suffix`` or, if `suffix` is None, equals `prefix`."""
     if end is None:
         equal: NDArray[np.bool_] = codes == pool.find(beginning)
         return equal
@@ -243,7 +233,9 @@ def _has_ends(pool: Pool, codes: Array, beginning: str, end: str | None) -> NDAr
 def _begin_and_end(
     pool: Pool, codes: I64, heads: list[str], tails: list[str], number: I64
 ) -> NDArray[np.bool_]:
-    """Give where each text begins with ``heads[number]`` and ends, after that, with ``tails[number]``."""
+    """Return whether each string starts with ``prefixes[number]`` and the rest ends with
+    ``suffixes[number]``.
+    """
     heap, starts, sizes = pool.slices(codes)
     stops = starts + sizes
     literals = [Texts.of(each) for each in (heads, tails)]
@@ -278,7 +270,7 @@ def format_value(value: int, kind: DataType) -> str:
 
 
 def parse(pool: Pool, codes: Array, target: DataType) -> tuple[Array, Errors | None]:
-    """Read numbers, dates or timestamps from text, strictly."""
+    """Cast strings to numbers, dates or timestamps; also return the errors."""
     texts, index = used_texts(pool, codes)
     dtype = PHYSICAL[target]
     data = np.zeros(len(texts), dtype)
@@ -293,9 +285,9 @@ def parse(pool: Pool, codes: Array, target: DataType) -> tuple[Array, Errors | N
 
 
 def parse_text(text: str, target: DataType) -> int | float | Cause:
-    """Read one text as a physical value, or say why it cannot be."""
+    """Parse one string into a stored value, or return the error's cause."""
     if target.is_integer:
-        # Longer than any int64, and a bound for the cost of reading it.
+        # The length limit is far above any int64, and bounds the cost of parsing.
         if len(text) > 400 or _INTEGER.fullmatch(text) is None:
             return Cause.INVALID_CONVERSION
         number = int(text)

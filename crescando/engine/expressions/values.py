@@ -1,9 +1,10 @@
-"""`Value`: the typed, three-valued-plus-error vector that every term evaluates to.
+"""`Value`, the typed vector to which every expression evaluates, and helpers that combine and convert it.
 
-Rules of the file: a row of a value is an ERROR where `error` is not zero, else
-NULL where not `valid`, else `data`. Data of other rows is arbitrary (but never
-out of a pool). Arrays have shape (n,), or (1,) for a constant, and are shared,
-never changed in place by a reader.
+Invariants:
+
+- A row is an ERROR where `error` is nonzero, otherwise NULL where `valid` is false, and otherwise `data`.
+- The data of NULL and ERROR rows is arbitrary, except that string codes always exist in the dictionary.
+- Arrays are shared between values, so a consumer never modifies them.
 """
 
 from __future__ import annotations
@@ -31,20 +32,12 @@ Errors = NDArray[np.uint8]
 
 @dataclass(slots=True)
 class Value:
-    """A vector of one type.
+    """A vector of one type. Each array has one element per row, or a single one for a constant; see
+    `broadcast`.
 
-    Attributes
-    ----------
-    type : DataType
-    data : ndarray, shape (n,) or (1,)
-        Physical values; for strings codes into `pool`. `valid` and `error` may
-        still be of shape (1,), where a constant decided them; see `spread`.
-    valid : ndarray of bool or None
-        None means that no row is NULL.
-    error : ndarray of uint8 or None
-        None means that no row is an ERROR.
-    pool : Pool or None
-        Of strings only.
+    `data` holds stored values, which for strings are codes in `dictionary`. `valid` is None if no row is
+    NULL, and
+    `error` is None if no row failed.
     """
 
     type: DataType
@@ -54,7 +47,7 @@ class Value:
     pool: Pool | None = None
 
     def take(self, rows: NDArray[Any]) -> Value:
-        """Give the rows at some indices, copied."""
+        """Return a copy of the given rows."""
         return Value(
             self.type,
             self.data[rows],
@@ -64,7 +57,7 @@ class Value:
         )
 
     def slice(self, start: int, stop: int) -> Value:
-        """Give consecutive rows of a value whose arrays all have shape (n,); they are shared."""
+        """Return a view of a range of rows. All arrays must have full length."""
         return Value(
             self.type,
             self.data[start:stop],
@@ -74,7 +67,7 @@ class Value:
         )
 
     def spread(self, n: int) -> Value:
-        """Give the value with every array of shape (n,), repeating constants."""
+        """Return the value with constant arrays repeated to length `n`."""
         if (
             len(self.data) == n
             and (self.valid is None or len(self.valid) == n)
@@ -90,19 +83,19 @@ class Value:
         )
 
     def strings(self) -> Pool:
-        """Give the pool of a string value."""
+        """Return the dictionary of a string value."""
         assert self.pool is not None
         return self.pool
 
     def keys(self) -> NDArray[Any]:
-        """Give order keys of the data: integers (int64, or int32 of strings) that sort as the values do."""
+        """Return integers that sort as the values do: int64 order keys, or int32 ranks for strings."""
         if self.type.is_textual:
             ranks: NDArray[Any] = self.strings().ranks()[self.data]
             return ranks
         return order_keys(self.data)
 
     def known(self) -> Mask:
-        """Give where the rows are neither NULL nor ERROR."""
+        """Return a mask of the rows that are neither NULL nor ERROR."""
         shape = self.data.shape
         known = np.ones(shape, np.bool_) if self.valid is None else self.valid
         if self.error is not None:
@@ -111,7 +104,7 @@ class Value:
 
 
 def stretched(array: NDArray[Any], shape: tuple[int, ...]) -> NDArray[Any]:
-    """Give an array as it is if it has a shape, else a view that repeats it and may not be written."""
+    """Broadcast an array to `shape`. The result may be a read-only view."""
     if array.shape == shape:
         return array
     spread = np.broadcast_to(array, shape)
@@ -127,7 +120,7 @@ def both_valid(left: Mask | None, right: Mask | None) -> Mask | None:
 
 
 def first_cause(left: Errors | None, right: Errors | None) -> Errors | None:
-    """Combine errors: the smallest cause of each row wins, whatever came first."""
+    """Merge row errors. The smallest cause wins, so the result does not depend on argument order."""
     if left is None:
         return right
     if right is None:
@@ -139,17 +132,14 @@ def first_cause(left: Errors | None, right: Errors | None) -> Errors | None:
 
 
 def raised(where: Mask, cause: Cause) -> Errors | None:
-    """Give an error array with one cause at some rows, or None if there are none."""
+    """Return errors with `cause` on the masked rows, or None if there are none."""
     if not where.any():
         return None
     return where.astype(np.uint8) * np.uint8(cause)
 
 
 def with_raised(source: Value, target: DataType, data: NDArray[Any], error: Errors | None) -> Value:
-    """Give a result of `source`'s rows whose computation raised errors.
-
-    Errors raised on rows that were NULL or ERROR before do not count.
-    """
+    """Build the result of a unary operator on `source`, ignoring new errors on its NULL and ERROR rows."""
     if error is not None:
         known = source.known()
         error = np.where(known, error, np.uint8(0))
@@ -157,17 +147,17 @@ def with_raised(source: Value, target: DataType, data: NDArray[Any], error: Erro
 
 
 def interned(texts: Texts, kind: DataType) -> tuple[Pool, NDArray[Any]]:
-    """Give a pool of some texts, and the code of each."""
+    """Return a new dictionary of the strings, and the code of each."""
     pool = new_pool(kind)
     if len(texts) == 1:
-        # As where one operation of a shape is asked for: nothing need be told apart.
+        # Common for a shape with one operation; a single string needs no hashing.
         return pool, pool.begin_with(texts)
     pool.expect(len(texts))
     return pool, pool.intern_texts(texts)
 
 
 def from_column(column: Column) -> Value:
-    """Give a column as a value; strings get a pool of their own."""
+    """Convert a `Column` to a `Value`; strings get a new dictionary."""
     if not column.type.is_textual:
         return Value(column.type, column.values, column.valid)
     pool, codes = interned(column.texts, column.type)
@@ -178,7 +168,7 @@ def from_column(column: Column) -> Value:
 
 
 def to_column(value: Value) -> Column:
-    """Give a value without errors as a `Column` of its own, with the used texts only."""
+    """Convert a `Value` without errors to a `Column`, whose dictionary has only the strings in use."""
     valid = value.valid
     if valid is not None and np.count_nonzero(valid) == len(valid):
         valid = None
@@ -193,7 +183,7 @@ def to_column(value: Value) -> Column:
 
 
 def as_integers(data: NDArray[Any]) -> NDArray[Any]:
-    """Give numbers of any type as the integers that lie in memory, of types that kernels know."""
+    """Reinterpret floats, Booleans and int8 as integer types of the same width that the kernels accept."""
     if data.dtype.kind in "fb" or data.dtype == np.int8:
         return data.view(_SAME_WIDTH[data.dtype.itemsize])
     return data
@@ -203,7 +193,7 @@ _SAME_WIDTH = {1: np.uint8, 2: np.int16, 4: np.int32, 8: np.int64}
 
 
 def distinct_codes(codes: NDArray[Any], n_texts: int) -> tuple[I64, I64]:
-    """Give the used codes, ascending, and each row's index among them."""
+    """Return the distinct codes in ascending order, and each row's index among them."""
     if n_texts > 16 * len(codes) + 1024:
         used, where = np.unique(codes, return_inverse=True)
         return used.astype(np.int64), where.astype(np.int64)
@@ -218,7 +208,9 @@ def distinct_codes(codes: NDArray[Any], n_texts: int) -> tuple[I64, I64]:
 
 
 def overlay(value: Value, rows: I64, other: Value) -> Value:
-    """Give a value without errors with some rows replaced by those of another of its type and pool."""
+    """Return a copy of `value` with `rows` replaced by `other`. Both share a type and dictionary, without
+    errors.
+    """
     data = value.data.copy()
     data[rows] = other.data
     valid = value.valid
@@ -229,14 +221,14 @@ def overlay(value: Value, rows: I64, other: Value) -> Value:
 
 
 def one_zero(value: Value) -> Value:
-    """Give floats with one zero, so that values which are equal show alike."""
+    """Replace -0.0 by 0.0, so that equal floats have one representation."""
     if not value.type.is_float:
         return value
     return Value(value.type, value.data + value.data.dtype.type(0), value.valid, value.error)
 
 
 def concatenate(values: Sequence[Value], lengths: Sequence[int]) -> Value:
-    """Join values of one type end to end, constants spread to their lengths."""
+    """Concatenate values of one type, broadcasting each to its length."""
     kind = values[0].type
     whole = [value.spread(n) for value, n in zip(values, lengths, strict=True)]
     if len(whole) == 1:
@@ -261,7 +253,7 @@ def concatenate(values: Sequence[Value], lengths: Sequence[int]) -> Value:
 
 
 def recode(value: Value, pool: Pool) -> Value:
-    """Give a string value with codes of another pool, adding the texts it uses."""
+    """Re-encode a string value in another dictionary, adding the strings that it uses."""
     source = value.strings()
     if source is pool:
         return value
@@ -271,18 +263,18 @@ def recode(value: Value, pool: Pool) -> Value:
 
 
 def new_pool(kind: DataType) -> Pool:
-    """Give an empty pool for strings or for bytes."""
+    """Return a new dictionary for strings or for bytes."""
     return Pool(binary=kind is DataType.BYTES)
 
 
 def empty(kind: DataType) -> Value:
-    """Give a value of no rows."""
+    """Return a value with no rows."""
     pool = new_pool(kind) if kind.is_textual else None
     return Value(kind, np.zeros(0, PHYSICAL[kind]), None, None, pool)
 
 
 def sort_keys(value: Value, *, is_descending: bool) -> list[I64]:
-    """Give integers that order rows exactly, most significant first; NULL first ascending."""
+    """Return integer sort columns, most significant first. NULL sorts first in ascending order."""
     keys = value.keys().astype(np.int64, copy=False)
     if value.valid is None:
         return [~keys if is_descending else keys]

@@ -22,7 +22,7 @@ UNFIT, PLAIN_ASCII, OTHER = -1, 0, 1
 
 @kernel
 def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
-    """Check that plain offsets ascend from 0 to the end of the heap, and report whether all bytes are ASCII."""
+    """Check that plain offsets ascend from 0 to the heap's end, and report whether all bytes are ASCII."""
     if int(offsets[0]) != 0 or int(offsets[-1]) != len(heap) or not bool((offsets[1:] >= offsets[:-1]).all()):
         return UNFIT
     return OTHER if len(heap) and int(heap.max()) >= 0x80 else PLAIN_ASCII

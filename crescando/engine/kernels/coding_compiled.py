@@ -47,7 +47,7 @@ def examine_list(heap: U8, offsets: NDArray[Any]) -> int:
 
 @njit(cache=True, nogil=True)
 def _hash_long(heap: Any, start: Any, length: Any) -> Any:
-    """Hash a string of more than eight bytes. Kept out of the loop over short strings, which measured faster."""
+    """Hash a string of more than eight bytes. Not inlining it into the main loop measured faster."""
     state, at, last = _NOTHING, start, start + length - 8
     while at < last:
         state = (state ^ load_word(heap, at)) * _MIX

@@ -1,4 +1,4 @@
-"""The kernel that builds a direct predicate index, which maps densely spaced constants to their operations."""
+"""The kernel that builds a direct predicate index, which maps dense constants to their operations."""
 
 from __future__ import annotations
 

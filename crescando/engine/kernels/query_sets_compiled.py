@@ -141,7 +141,7 @@ def reduce_rows(bitmaps: U64, cells: I64, n_cells: int, fields: Sequence[tuple[I
 
 
 def _folder(bits: int, is_minimum: bool) -> Any:
-    """Return an intrinsic that merges the numbers selected by bitmap words into 64 totals, using registers."""
+    """Return an intrinsic that merges the numbers selected by a bitmap into 64 totals, using registers."""
     n = 512 // bits
     vector, wide = ir.VectorType(ir.IntType(bits), n), ir.VectorType(ir.IntType(64), n)
 

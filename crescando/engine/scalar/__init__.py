@@ -1,4 +1,4 @@
-"""Evaluates terms on one row of Python values, independently of the vectorised evaluator.
+"""Evaluates expressions on one row of Python values, independently of the vectorised evaluator.
 
 The reference engine uses it, and so do transactions, for the rows that they hold in the client.
 

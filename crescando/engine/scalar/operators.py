@@ -1,9 +1,9 @@
-"""Operators and functions on single values that are not NULL.
+"""SQL operators and functions on single Python values.
 
-Rules of the file: a rule takes plain Python values of the types that its
-term's arguments state and gives a value of the term's type (a FLOAT is always
-a Python float), or the `Cause` that it fails with. What NULL and ERROR do is
-the business of `terms`.
+`operator_for` returns a function that takes values in their stored representation: decimals as scaled
+integers,
+dates as days and timestamps as microseconds. It returns a value of the expression's type, always a Python
+float for the float types, or the `Cause` of an error. `terms` propagates NULL and ERROR.
 """
 
 from __future__ import annotations
@@ -35,27 +35,27 @@ DAY_US = 86_400_000_000
 
 _EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
 _DIGITS_MAX = 400
-"""More decimal places, to either side, than any float64 has."""
+"""More decimal digits, on either side of the point, than affect the rounding of a float64."""
 
 
 def is_nan(value: Any) -> bool:
-    """Say whether a value is NaN."""
+    """Return whether a value is NaN."""
     return isinstance(value, float) and value != value
 
 
 def number(value: Any, kind: DataType) -> Any:
-    """Give a value that is not NULL as the number that it is; only decimals differ from it."""
+    """Return the exact number that a non-NULL stored value represents: a `Fraction` for decimals."""
     return Fraction(value, 10**kind.scale) if kind.is_decimal else value
 
 
 def canonical(value: Any) -> Any:
-    """Give something hashable that is equal exactly where values of one column are."""
-    # No text stands where a float may, so that the word cannot be mistaken.
+    """Return a hashable key under which equal values of one column, including NaNs, are equal."""
+    # A float column holds no strings, so this key is unambiguous.
     return "NaN" if is_nan(value) else value
 
 
 def order(left: Any, right: Any) -> int:
-    """Give -1, 0 or 1; NaN equals itself and lies above every number."""
+    """Compare two values and return -1, 0 or 1. NaN equals itself and exceeds every number."""
     if left < right:
         return -1
     if left > right:
@@ -74,18 +74,20 @@ _BY_ORDER: dict[str, Callable[[int, int], bool]] = {
 
 
 def fits(value: int, kind: DataType) -> bool:
-    """Say whether a whole number fits an integer type."""
+    """Return whether an integer fits an integer type."""
     half = 1 << (BITS[kind] - 1)
     return -half <= value < half
 
 
 def widen(value: Any, source: DataType, kind: DataType) -> Any:
-    """Give a value as the type that several terms share; only numbers differ, where none is lost."""
+    """Cast a value to the common type of several expressions, or return the error's cause. Only numbers
+    change.
+    """
     return value if value is None or source is kind else to_number(number(value, source), kind)
 
 
 def to_number(value: bool | int | float | Fraction, target: DataType) -> Any:
-    """Convert a number (see `number`) or a bool to a number type, or say why it cannot be."""
+    """Cast a bool or a result of `exact_number` to a numeric type, or return the error's cause."""
     if target.is_decimal:
         return _to_decimal(value, target)
     if isinstance(value, Fraction):
@@ -111,13 +113,13 @@ def _to_decimal(value: int | float | Fraction, target: DataType) -> Any:
 
 
 def half_away(value: Fraction) -> int:
-    """Round to a whole number, ties away from zero."""
+    """Round to an integer, with ties away from zero."""
     magnitude = math.floor(abs(value) + Fraction(1, 2))
     return -magnitude if value < 0 else magnitude
 
 
 def _to_float32(value: int | float) -> Any:
-    # Through an array scalar of its own type, so that a whole number is rounded once.
+    # Convert an integer directly from int64, because going through float64 would round twice.
     exact = np.float64(value) if isinstance(value, float) else np.int64(value)
     with np.errstate(over="ignore"):
         narrow = float(exact.astype(np.float32))
@@ -127,14 +129,14 @@ def _to_float32(value: int | float) -> Any:
 
 
 def in_calendar(value: int, kind: DataType) -> bool:
-    """Say whether a date or timestamp lies in the years 1 to 9999."""
+    """Return whether a date or timestamp is in the years 1 to 9999."""
     return DATE_MIN <= (value if kind is DataType.DATE else value // DAY_US) <= DATE_MAX
 
 
 def rule_of(term: Apply) -> Rule:
-    """Give the rule of an operator, applied to values that are neither NULL nor ERROR.
+    """Return the function that implements an expression's operator for its argument types.
 
-    Of ``is_null``, ``coalesce`` and the like (`terms.SEES_NULL`), to values that may be NULL.
+    Its arguments are never ERROR, and are NULL only for the operators in `terms.ACCEPTS_NULL`.
     """
     op, kinds = term.op, [argument.type for argument in term.args]
     if op in _BY_ORDER:
@@ -255,7 +257,7 @@ _ON_FRACTIONS: dict[str, Rule] = {
 
 
 def _on_decimals(op: str, kinds: list[DataType], target: DataType) -> Rule:
-    """Work on exact fractions; beside a float, on floats."""
+    """Return a binary operator on decimals, which uses exact fractions unless one operand is a float."""
     left, right = kinds
     if left.is_float or right.is_float:
         real = _real_div if op == "truediv" else _REAL[op]
@@ -310,7 +312,7 @@ def _toward_zero(kind: DataType, value: int | float, digits: int = 0) -> Any:
     if not math.isfinite(value):
         return value
     step = Fraction(10) ** (kind.scale - max(-_DIGITS_MAX, min(_DIGITS_MAX, digits)))
-    # A float counts with the digits that it prints with, so that 0.29 stays 0.29.
+    # A float is taken as it prints, so that 0.29 stays 0.29.
     result = math.trunc(Fraction(repr(value)) / step) * step
     return math.copysign(result, value) if kind.is_float else int(result)
 
@@ -335,7 +337,7 @@ def _extreme(choose: Rule, kinds: list[DataType], target: DataType) -> Rule:
 
 
 def _rounding(kind: DataType) -> Rule:
-    """Round half away from zero by the exact binary value."""
+    """Return ``round`` for integers and floats; ties of the exact binary value round away from zero."""
     context = Context(prec=3 * _DIGITS_MAX, rounding=ROUND_HALF_UP)
 
     def rounded(value: int | float, digits: int = 0) -> Any:
@@ -422,7 +424,7 @@ _PLAIN: dict[str, Rule] = {
 
 
 def _day(value: int, kind: DataType) -> int:
-    """Give whole days; constants outside the calendar count as its nearest end."""
+    """Return the date of a date or timestamp, clamped to the years 1 to 9999."""
     day = value if kind is DataType.DATE else value // DAY_US
     return max(DATE_MIN, min(DATE_MAX, day))
 

@@ -1,10 +1,11 @@
-"""Terms on one row: three-valued logic plus ERROR, by the book.
+"""Compile a typed expression (`Term`) to a Python function of one row.
 
-Rules of the file: NULL is None and an ERROR is its `Cause`. AND is the minimum
-in FALSE < UNKNOWN < ERROR < TRUE, OR the maximum in FALSE < ERROR < UNKNOWN <
-TRUE; every other operator is an ERROR if an argument is, of the smallest cause,
-and else NULL if an argument is. A term is compiled once per operation, with the
-operation's constants in it.
+The logic is SQL's three-valued logic extended with ERROR. NULL is None, and an ERROR is its `Cause`.
+
+- AND is the minimum in FALSE < UNKNOWN < ERROR < TRUE, and OR the maximum in FALSE < ERROR < UNKNOWN < TRUE.
+- CASE evaluates only the arguments that the row reaches.
+- Any other operator yields the smallest cause if an argument is an ERROR. Otherwise a NULL argument yields
+  NULL, except for `ACCEPTS_NULL` and an empty IN list.
 """
 
 from __future__ import annotations
@@ -19,7 +20,7 @@ from crescando.engine.statement.shape import Apply, ColumnRef, Parameter, Term
 from crescando.schema import ColumnDef, DataType
 
 Compiled = Callable[[Sequence[Any]], Any]
-"""Gives a term's value on one row, whose values lie in the schema's order."""
+"""Evaluates an expression on one row, whose values are in schema order."""
 
 SEES_NULL = frozenset(
     {"is_null", "is_true", "is_false", "is_unknown", "coalesce", "nullif", "greatest", "least", "row_hash"}
@@ -28,16 +29,9 @@ SEES_NULL = frozenset(
 
 
 def compile_term(term: Term, places: Mapping[int, int], parameters: tuple[Any, ...]) -> Compiled:
-    """Give a term as a function of a row.
+    """Compile a validated expression with one operation's `parameters` bound.
 
-    Parameters
-    ----------
-    term : Term
-        Valid by `engine.validate`.
-    places : mapping of int to int
-        Where in a row each column lies, by catalog id.
-    parameters : tuple
-        The operation's constants.
+    `column_index` maps each column's catalog id to its position in a row.
     """
     if isinstance(term, ColumnRef):
         return itemgetter(places[term.column])
@@ -59,13 +53,13 @@ def compile_term(term: Term, places: Mapping[int, int], parameters: tuple[Any, .
 
 
 def smallest_cause(values: Sequence[Any]) -> Cause | None:
-    """Give the smallest cause among some values, or None if none is an ERROR."""
+    """Return the smallest error cause among the values, or None if there is none."""
     causes = [value for value in values if type(value) is Cause]
     return min(causes) if causes else None
 
 
 def fit(column: ColumnDef, value: Any, kind: DataType) -> Any:
-    """Convert a value of some type to a column's type, or say why the column cannot take it."""
+    """Cast a value of type `kind` for storing in a column, or return the error's cause."""
     if type(value) is Cause:
         return value
     if value is None:
@@ -94,7 +88,7 @@ def _strict(term: Apply, arguments: list[Compiled]) -> Compiled:
 def _junction(arguments: list[Compiled], *, deciding: bool) -> Compiled:
     def run(row: Sequence[Any]) -> Any:
         values = [argument(row) for argument in arguments]
-        # By identity, since 1 == True and a cause is a number.
+        # Compare by identity, because 1 == True and a cause is an integer.
         if any(value is deciding for value in values):
             return deciding
         if any(value is None for value in values):
@@ -133,7 +127,7 @@ def _membership(subject: Compiled, kind: DataType, items: tuple[Any, ...], liste
         if type(value) is Cause:
             return value
         if not items:
-            return False  # Also of NULL.
+            return False  # Even for NULL.
         if value is None:
             return None
         return True if canonical(number(value, kind)) in wanted else unknown
