@@ -1,4 +1,4 @@
-"""The storage engine interface, and the code that both engines share.
+"""The storage engine interface, and the code that both built-in engines share.
 
 Entry point: `base.BasicEngine` and its capabilities; `KvEngine` over a `RowStore` for simple back ends.
 Reading order: statement, base, plugin, validate, plan, then kv (the reference) and scan.
@@ -89,7 +89,7 @@ _old_name = old_names(__name__)
 
 
 def __getattr__(name: str) -> Any:
-    # Clients import this package too, and need no engine implementation.
+    # Imported lazily, because clients use this package but need no engine implementation.
     if name in ("KvEngine", "RowStore"):
         return getattr(import_module("crescando.engine.kv.engine"), name)
     return _old_name(name)

@@ -1,8 +1,10 @@
 """The storage engine interface and its result types.
 
-An engine executes operations in log order on the rows in its key ranges. Results
-must depend only on the operations and the rows, never on time, randomness,
-batching or the physical layout.
+A storage process (`roles.storage`) calls its engine to execute operations in log order on the rows in its
+key ranges. Results must depend only on the operations and the rows, never on time, randomness, batching or
+the physical layout.
+
+Each operation has a *scope*: the key ranges for which this process reports its result.
 """
 
 from __future__ import annotations
@@ -121,7 +123,8 @@ class Failed(msgspec.Struct, frozen=True, array_like=True, gc=False):
     kind: str
     """``read`` (row error), ``schema`` (schema changed; prepare again), ``load`` (wrong load state),
     ``repeat`` (job epoch already committed), ``conflict`` (transaction aborted), ``unsupported`` (missing
-    capability) or ``invalid`` (malformed request)."""
+    capability) or ``invalid`` (malformed request).
+    """
     key: tuple[Scalar, ...]
     """The smallest key with an error, for ``read``."""
     text: str
@@ -134,7 +137,7 @@ class Results(msgspec.Struct, frozen=True, array_like=True, tag="results"):
     """The responding storage process."""
     to: ProcessId
     executed: int
-    """Position up to which this process has executed."""
+    """Log position up to which this process has executed."""
     rows: tuple[Rows, ...] = ()
     partials: tuple[Partials, ...] = ()
     written: tuple[Written, ...] = ()
@@ -250,10 +253,10 @@ class Piece(msgspec.Struct, frozen=True, array_like=True, tag="piece"):
 
 
 class Image(Protocol):
-    """A snapshot of key ranges, unaffected by later writes.
+    """A range snapshot: the rows of some key ranges, unaffected by later writes and read in numbered chunks.
 
-    It includes the rows staged in those ranges and the load records. ``n_rows``,
-    ``n_bytes`` and ``n_pieces`` are its row count, approximate size and chunk count.
+    It includes the rows staged in those ranges and the load records. ``n_rows``, ``n_bytes`` and ``n_pieces``
+    are its row count, approximate size and chunk count.
     """
 
     @property
@@ -276,6 +279,8 @@ class Image(Protocol):
 
 class Strips(NamedTuple):
     """A result page of a pinned read, and the position of the next page.
+
+    A pinned read splits its key range into sub-ranges of equal width, called *strips* in this interface.
 
     Attributes
     ----------
@@ -301,13 +306,14 @@ class PinnedRead(Protocol):
         ...
 
     def look(self) -> bool:
-        """Scan more rows and return whether the scan is complete."""
+        """Scan more rows and return whether the scan is complete. Called repeatedly until it is."""
         ...
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Return about `bytes_max` bytes of rows from a position. Called after the scan is complete.
+        """Return the result page of about `bytes_max` bytes that starts at row `offset` of sub-range `strip`.
 
-        Sub-range boundaries are the same on every replica; row order within a sub-range is not.
+        Called after the scan is complete. Sub-range boundaries are the same on every replica; row order
+        within a sub-range is not.
         """
         ...
 
@@ -350,8 +356,10 @@ class PinnedTables(Protocol):
 
 
 Cancelled = Callable[[], Collection[tuple[ProcessId, int]]]
-"""Returns the cancelled reads as (sender, number) pairs, and the same object until they change.
-Called between blocks."""
+"""A callback that returns the cancelled reads as (sender, number) pairs; called between blocks.
+
+It returns the same object until the set changes.
+"""
 
 
 class CapabilityError(PluginError):
@@ -359,7 +367,7 @@ class CapabilityError(PluginError):
 
 
 class BasicEngine(Protocol):
-    """What every storage engine must implement: tables, and operations in log order."""
+    """The methods that every storage engine must implement: key ranges, tables and execution."""
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
         """Set the key ranges of this engine, which must be disjoint, ascending and not wrap around.
@@ -389,10 +397,9 @@ class BasicEngine(Protocol):
         ----------
         operations : sequence of Operation, Operations, Interleaved or LoadStep
             In ascending log position. Writes follow everything executed earlier, and reads
-            follow every write executed earlier. A batch is equivalent to its operations in
-            order. The writes of a transaction are consecutive and share a position; if one
-            is invalid, none is executed. Load steps are reported as described in
-            `engine.statement.load_steps.LoadStep`.
+            follow every write executed earlier. The writes of a write batch are consecutive and
+            share a position; if one is invalid, none is executed. Load steps are reported as
+            described in `LoadStep`.
         cancelled : callable, optional
             Returns the cancelled reads. Their results may be omitted; nothing else is affected.
 
@@ -416,10 +423,14 @@ class BasicEngine(Protocol):
 
 
 class Migration(Protocol):
-    """The capability to copy key ranges, for moves, healing and data directories."""
+    """The capability to copy key ranges, for moves, healing and data directories.
+
+    The sender takes a range snapshot with `image`. The receiver creates a `shadow` engine, passes it each
+    chunk with `take_in`, replays the later operations on it, and merges it with `adopt`.
+    """
 
     def image(self, scope: Scope) -> Image:
-        """Take a snapshot of some of this engine's key ranges, without copying rows."""
+        """Take a range snapshot of some of this engine's key ranges, without copying rows."""
         ...
 
     def beside(self, arcs: Sequence[KeyRange]) -> Self:
@@ -432,7 +443,7 @@ class Migration(Protocol):
         ...
 
     def take_in(self, piece: Piece) -> None:
-        """Add a chunk transferred from another engine. Its rows must be in this engine's key ranges."""
+        """Import a chunk of another engine's range snapshot. Its rows must be in the owned key ranges."""
         ...
 
     def adopt(self, other: Any) -> None:
@@ -472,7 +483,7 @@ class BulkLoad(Protocol):
 
 
 class Engine(BasicEngine, Migration, Pins, BulkLoad, Protocol):
-    """A storage engine with every capability, as the storage role sees it."""
+    """A storage engine with migration, pins and bulk loads, as the storage role uses it."""
 
     def explain(self, shape: Shape, parameters: tuple[Any, ...]) -> Explained:
         """Return the plan of an operation without executing it. Errors go in `Explained.fault`."""
@@ -491,8 +502,9 @@ class Reclaiming(Protocol):
 class DeferredScan(Protocol):
     """Long reads that share one scan of a snapshot. Later reads may join until it is started.
 
-    ``n_reads`` is the number of reads, and 0 once all are answered or cancelled. Scans with the same
-    ``lane`` could have shared their work. `start` and `release` are called while the engine is not in use.
+    ``n_reads`` is the number of reads, and 0 once all are answered or cancelled. ``lane`` identifies the
+    queue of the scan: scans with the same value could have shared their work. `start` and `release` are
+    called while the engine is not in use.
     """
 
     @property

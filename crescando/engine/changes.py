@@ -1,4 +1,4 @@
-"""Change capture: the rows that writes changed, as they were before and after."""
+"""Change capture for change feeds: the rows that writes changed, with their old and new values."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from crescando.engine.statement.shape import Column
 from crescando.schema import DataType, TableSchema
 
 CAPTURED_MAX = 1 << 18
-"""Rows of one table that one batch may capture. Beyond it, followers must read the table again."""
+"""Maximum rows of one table captured per batch. If it is exceeded, subscribers must read the table again."""
 
 HAS_AFTER, HAS_BEFORE = 1, 2
 
@@ -27,14 +27,15 @@ _HEAD = 4
 class Events:
     """Row changes as columns: four integers, then the table's columns before and after the change.
 
-    The events of one row are in order. In a missing image, only the primary key is defined.
+    The integers are `position`, `purged`, the flags that `has` tests, and `anchor`. The events of one row are
+    in log order. Before an insert and after a delete, only the primary key is defined.
     """
 
     columns: tuple[Column, ...]
 
     @staticmethod
     def of(position: I64, sides: I64, anchor: Any, images: Sequence[Column]) -> Events:
-        """Return newly captured events."""
+        """Return new events; `sides` holds the flags for `has`, and `images` the old and then new columns."""
         head = position, np.full(len(position), -1), sides, anchor.view(np.int64)
         return Events((*(Column(DataType.INT64, each) for each in head), *images))
 
@@ -53,12 +54,12 @@ class Events:
 
     @property
     def purged(self) -> I64:
-        """The position of the row's latest earlier event that was purged, or -1."""
+        """The log position of the row's latest earlier event that was purged from the change log, or -1."""
         return self.columns[1].values
 
     @property
     def anchor(self) -> Any:
-        """The start of the key range that held the row. An event moves with this ring position."""
+        """The start of the key range that held the row. An event migrates with this ring position."""
         return self.columns[3].values.view(np.uint64)
 
     def has(self, side: int) -> Mask:
@@ -85,7 +86,7 @@ class Events:
         return Events((self.columns[0], Column(DataType.INT64, purged), *self.columns[2:]))
 
     def row_numbers(self, schema: TableSchema) -> I64:
-        """Number the distinct primary keys."""
+        """Return an integer per event that is equal for events with the same primary key."""
         after = self.image(HAS_AFTER)
         return key_numbers([after[schema.column_names.index(name)] for name in schema.primary_key])
 
@@ -98,7 +99,7 @@ def taken(column: Column, rows: I64) -> Column:
 
 
 def key_numbers(keys: Sequence[Column]) -> I64:
-    """Number the distinct rows of some columns."""
+    """Return an integer per row that is equal for rows with the same values in `keys`."""
     return factorise([word for column in keys for word in words(from_column(column))])[1]
 
 

@@ -1,9 +1,11 @@
-"""Calls and their parameters read out of many payloads at once, column by column.
+"""Vectorised MessagePack decoding of operation payloads into parameter columns.
 
-Rules of the file: what an honest client writes is understood, which is the shortest
-encoding of each value (`encode_call`); of everything else None is told, and it is decoded
-one by one. No read leaves its own payload unnoticed: every value must begin inside it, and
-the last one must end where it does.
+A storage process uses this for large deliveries, to avoid a Python object per operation. It handles the
+output of `encode_call` for single operations with scalar parameters. For any other input the functions
+return None, and the caller decodes the payloads one at a time.
+
+A *marker* is the first byte of a MessagePack value. Out-of-bounds reads are always detected: every value
+must begin inside its payload, and the last value must end exactly where the payload does.
 """
 
 from __future__ import annotations
@@ -27,29 +29,30 @@ from crescando.schema import DataType
 U8 = NDArray[np.uint8]
 
 SHAPES_MAX = 0x80
-"""Numbers of shapes that are understood: those of one byte."""
+"""Shape indexes must be below this, so that each is encoded in one byte."""
 
 PARAMETERS_MAX = 64
-"""Operations of more are not read column by column: it saves nothing where each has few values."""
+"""With more parameters than this, vectorised decoding gains nothing because the columns are short."""
 
 _PADDING = 16
-"""Bytes behind the payloads, so that reading a value's head and number leaves no array."""
+"""Bytes appended to the payloads, so that reading a marker and the next eight bytes stays in bounds."""
 
+# Markers. A call is an array of three: shape index, encoded parameters and an empty array of further writes.
 _CALL, _NO_MORE_STEPS, _NIL, _FALSE, _TRUE, _FLOAT = 0x93, 0x90, 0xC0, 0xC2, 0xC3, 0xCB
 
 _ODD = 255
-"""The width of what is no number, or no text."""
+"""The width table entry for a marker of another type."""
 
 
 def _table(default: int, *some: tuple[int, int, int]) -> U8:
-    """Give a byte for each head, most of them by (first head, last head, byte)."""
+    """Return a 256-entry lookup table, filled from (first marker, last marker, value) spans."""
     table = np.full(256, default, np.uint8)
     for first, last, byte in some:
         table[first : last + 1] = byte
     return table
 
 
-# MessagePack: bytes of the number, or of the length, behind a value's head.
+# For each marker, the width in bytes of the integer or length that follows it.
 _INTEGER = _table(
     _ODD,
     (0x00, 0x7F, 0),
@@ -69,21 +72,21 @@ _BINARY = _table(_ODD, (0xC4, 0xC4, 1), (0xC5, 0xC5, 2), (0xC6, 0xC6, 4), (_NIL,
 
 _UINT64 = 0xCF
 _SIGNED = 0xD0
-"""Heads of signed numbers are this one and the next three."""
+"""The first of the four markers of signed integers."""
 
 
 @dataclass(slots=True)
 class Calls:
-    """Single operations, as they lie end to end.
+    """The payloads of a delivery, parsed as far as their parameters.
 
     Attributes
     ----------
     data : ndarray of uint8
-        All payloads, and padding.
+        The concatenated payloads, with padding.
     shape : ndarray of int64, shape (n,)
-        Numbers of their shapes.
+        Shape index of each call.
     start, stop : ndarray of int64, shape (n,)
-        Where the parameters of each lie.
+        Byte range of each call's parameters in `data`.
     """
 
     data: U8
@@ -93,14 +96,7 @@ class Calls:
 
 
 def read_calls(payload: bytes, offsets: I64) -> Calls | None:
-    """Read the calls of a delivery; None if any is no plain single operation.
-
-    Parameters
-    ----------
-    payload : bytes
-    offsets : ndarray of int64, shape (n + 1,)
-        Payload i is ``payload[offsets[i]:offsets[i + 1]]``.
-    """
+    """Parse the payloads ``payload[offsets[i]:offsets[i + 1]]``; None unless all are single operations."""
     payload += bytes(_PADDING)
     data = np.frombuffer(payload, np.uint8)
     start, end = offsets[:-1], offsets[1:]
@@ -118,16 +114,7 @@ def read_calls(payload: bytes, offsets: I64) -> Calls | None:
 
 
 def read_columns(calls: Calls, places: I64, layout: tuple[DataType, ...]) -> tuple[Column, ...] | None:
-    """Read the parameters of some calls; None if any are not of these types.
-
-    Parameters
-    ----------
-    calls : Calls
-    places : ndarray of int64, shape (n,)
-        Which of them.
-    layout : tuple of DataType
-        The types of the parameters.
-    """
+    """Decode the parameters of the calls at `indexes` into columns; None unless they have these types."""
     data, at, stop = calls.data, calls.start[places], calls.stop[places]
     n = len(layout)
     head = bytes([0x90 | n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")
@@ -148,7 +135,7 @@ def read_columns(calls: Calls, places: I64, layout: tuple[DataType, ...]) -> tup
 
 
 def _read(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
-    """Read a value of each call, which begins at some place; gives where the next one does, too."""
+    """Decode the value at each offset. Return the column and the next offsets, or None on a mismatch."""
     if kind.is_textual:
         return _read_texts(data, at, stop, kind)
     head = data[at]
@@ -166,7 +153,7 @@ def _read(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | 
     raw = _words(data, at + 1)
     if ((head == _UINT64) & (raw > np.uint64(np.iinfo(np.int64).max))).any():
         return None
-    # The number lies in the highest bytes of a word.
+    # The integer occupies the high bytes of the big-endian word.
     shift = np.where(width == 0, 0, 64 - 8 * width.astype(np.int64))
     signed = (head >= _SIGNED) & (head < 0xE0)
     number = np.where(signed, raw.view(np.int64) >> shift, (raw >> shift.astype(np.uint64)).view(np.int64))
@@ -195,7 +182,7 @@ def _read_floats(data: U8, at: I64, kind: DataType, valid: Mask | None) -> tuple
 
 
 def _read_texts(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I64] | None:
-    """Read texts; each gets a code of its own."""
+    """Decode strings without deduplication: each row has its own dictionary entry."""
     size = _sized(data, at, _BINARY if kind is DataType.BYTES else _STRING)
     if size is None:
         return None
@@ -213,7 +200,7 @@ def _read_texts(data: U8, at: I64, stop: I64, kind: DataType) -> tuple[Column, I
 
 
 def _sized(data: U8, at: I64, widths: U8) -> tuple[I64, I64, Mask] | None:
-    """Give where each text begins, how long it is, and which is not NULL; None if any is no text."""
+    """Return the start, length and validity of each string; None if a value is not a string or NULL."""
     head = data[at]
     width = widths[head].astype(np.int64)
     if (width == _ODD).any():
@@ -225,19 +212,19 @@ def _sized(data: U8, at: I64, widths: U8) -> tuple[I64, I64, Mask] | None:
 
 
 def _words(data: U8, at: I64) -> NDArray[np.uint64]:
-    """Give the eight bytes that begin at each place, as big-endian numbers."""
+    """Return the big-endian 64-bit word at each offset."""
     words: NDArray[Any] = np.ndarray((len(data) - 7,), ">u8", data, 0, (1,))
     return words[at].astype(np.uint64)
 
 
 def layout_of(shape: Shape) -> tuple[DataType, ...] | None:
-    """Give the types of a shape's parameters by index, if each is one value of one type."""
+    """Return a shape's parameter types by index, or None if it cannot be decoded into columns."""
     if shape.kind in (Kind.INSERT, Kind.UPSERT):
         return None
     parameters = parameters_of(shape)
     if any(each.many for each in parameters) or len(parameters) > PARAMETERS_MAX:
         return None
-    # One that is used as two types is known by its two parameters.
+    # Rejects unused indexes, and an index used with two types, which is listed twice.
     if [each.index for each in parameters] != list(range(len(parameters))):
         return None
     return tuple(each.type for each in parameters)

@@ -1,9 +1,8 @@
-"""Order-free digests of logical rows: equal exactly where the rows are, as far as anyone can tell.
+"""Order-independent digests of rows, for comparing replicas.
 
-Rules of the file: a digest depends on values alone: not on codes, slots,
-segments or the order in which rows lie. Rows are hashed column by column over
-canonical words (one zero, one NaN, strings by content) and summed, twice with
-different seeds; a sum, unlike an exclusive or, also counts duplicates.
+A digest depends only on the values, not on dictionary codes, segments or row order. Each row is hashed over
+canonical words (one zero, one NaN, strings by content), and the hashes are summed, for each of two seeds.
+Unlike XOR, a sum does not cancel duplicate rows.
 """
 
 from __future__ import annotations
@@ -25,19 +24,7 @@ _STEP = np.uint64(0x9E37_79B9_7F4A_7C15)
 
 
 def digest_columns(columns: Sequence[Column]) -> bytes:
-    """Give the digest of some rows.
-
-    Parameters
-    ----------
-    columns : sequence of Column, each of n_rows values
-        All columns in the schema's order.
-
-    Returns
-    -------
-    bytes
-        24 bytes: two sums and the number of rows. Digests of disjoint sets of rows
-        are combined by `combine`.
-    """
+    """Return a 24-byte digest (two sums and the row count) of rows given as columns in schema order."""
     n_rows = len(columns[0])
     if not n_rows:
         return _pack(0, 0, 0)
@@ -50,7 +37,7 @@ def digest_columns(columns: Sequence[Column]) -> bytes:
 
 
 def combine(digests: Sequence[bytes]) -> bytes:
-    """Give the digest of the union of disjoint sets of rows."""
+    """Combine the digests of disjoint sets of rows into the digest of their union."""
     totals = [0, 0, 0]
     for digest in digests:
         for place in range(3):

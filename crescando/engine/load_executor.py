@@ -1,4 +1,4 @@
-"""The part of executing load steps that is the same in every engine.
+"""The engine-independent part of executing bulk load steps (see `statement.load_steps`).
 
 `LoadExecutor` checks each step against the load records and updates them. A subclass stores the staged rows.
 
@@ -73,10 +73,10 @@ class StepCounts(ABC):
 
     @abstractmethod
     def _rejected(self) -> Mapping[int, tuple[int, Rejection]]:
-        """Return the number of rejected rows and the smallest one, by ``count * n_ranges + range``."""
+        """Return the rejected row count and smallest key, indexed by ``count * n_ranges + range_index``."""
 
     def written(self, step: LoadStep) -> Written:
-        """Return the result of the step."""
+        """Return the result of the step, with one entry for each `LoadCount` that it reports."""
         counts, rejected, n_ranges = _REPORTED[type(step.work)], self._rejected(), len(self._ranges)
         remarks = tuple(
             Remark(write, index, *found)
@@ -103,7 +103,7 @@ C = TypeVar("C", bound=StepCounts)
 
 
 class LoadExecutor(ABC, Generic[T, C]):
-    """The loads of one engine; `tables` is the engine's own dictionary, by table id."""
+    """The bulk loads of one engine. `tables` is the engine's live mapping from table id to table."""
 
     def __init__(self, tables: dict[int, T], counts_type: type[C]) -> None:
         self._tables, self._counts_type = tables, counts_type
@@ -140,7 +140,7 @@ class LoadExecutor(ABC, Generic[T, C]):
             raise InvariantError("the shadow engine has not caught up: its load records differ")
 
     def execute(self, step: LoadStep) -> Written | Failed:
-        """Execute a step."""
+        """Execute a step and return its counts, or the reason why it was refused."""
         counts = self._counts_type(self._ranges)
         if self._ranges:
             try:

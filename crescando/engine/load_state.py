@@ -1,6 +1,7 @@
-"""What engines know of loads beside the rows, and whether a step of one can be executed.
+"""The registry of open bulk loads and committed jobs, and the checks that a load step must pass.
 
-Rules of the file: nothing here looks at rows, so that all engines with an arc come to the same.
+`LoadExecutor` calls this module. No check reads stored rows, so all engines that own a key range reach the
+same decision. Checks raise `LoadRefused`.
 """
 
 from __future__ import annotations
@@ -34,8 +35,8 @@ from crescando.schema import TableSchema
 from crescando.types import AT_COMMIT
 
 
-class Refused(Exception):  # noqa: N818  # An outcome, not a fault.
-    """A step of a load cannot be executed; see `engine.base.Failed`."""
+class Refused(Exception):  # noqa: N818  # An expected outcome, not a bug.
+    """A load step cannot be executed. `kind` becomes `Failed.kind`."""
 
     def __init__(self, kind: str, text: str) -> None:
         super().__init__(text)
@@ -43,36 +44,23 @@ class Refused(Exception):  # noqa: N818  # An outcome, not a fault.
 
 
 class Records:
-    """The open loads and the committed jobs of one engine.
-
-    Attributes
-    ----------
-    loads : dict of str to OpenLoad
-        By id, in the order of their beginning.
-    jobs : dict of str to CommittedJob
-        By name, in the order of their last commit.
-    """
+    """The open loads (by id, oldest first) and committed jobs (by name, least recently committed first)."""
 
     def __init__(self) -> None:
         self.loads: dict[str, OpenLoad] = {}
         self.jobs: dict[str, CommittedJob] = {}
 
     def state(self) -> LoadRecords:
-        """Give everything."""
+        """Return the registry in serialisable form."""
         return LoadRecords(tuple(self.loads.values()), tuple(self.jobs.values()))
 
     def take(self, records: LoadRecords) -> None:
-        """Take over what another engine knows."""
+        """Replace the registry with another engine's records."""
         self.loads = {load.begin.load: load for load in records.loads}
         self.jobs = {job.job: job for job in records.jobs}
 
     def begin(self, work: Begin, position: int, schema: TableSchema | None) -> None:
-        """Open a load.
-
-        Raises
-        ------
-        Refused
-        """
+        """Validate and register a new load. `schema` is None if its table does not exist."""
         if not 0 < len(work.load) <= NAME_MAX or not 0 < len(work.job) <= NAME_MAX:
             raise Refused("invalid", f"load and job names must have 1 to {NAME_MAX} characters")
         if work.epoch != AT_COMMIT:
@@ -94,12 +82,7 @@ class Records:
         self.loads[work.load] = OpenLoad(work, position)
 
     def check_new(self, job: str, epoch: int) -> None:
-        """Check that a job's epoch was not committed.
-
-        Raises
-        ------
-        Refused
-        """
+        """Refuse an invalid job or epoch, or one that is not later than the job's last committed epoch."""
         if not 0 < len(job) <= NAME_MAX:
             raise Refused("invalid", f"a job name must have 1 to {NAME_MAX} characters")
         if not NO_EPOCH <= epoch < 1 << 63:
@@ -110,12 +93,7 @@ class Records:
             raise Refused("repeat", f"{what} was committed at position {known.position}")
 
     def open(self, load: str, schemas: Callable[[int], TableSchema | None]) -> tuple[OpenLoad, TableSchema]:
-        """Give an open load, and the schema of its table, which has all of its columns.
-
-        Raises
-        ------
-        Refused
-        """
+        """Return an open load and its table's schema; refuse if the table or a loaded column was dropped."""
         found = self.loads.get(load)
         if found is None:
             raise Refused("load", f"load {load!r} is not open: it was committed, aborted or never started")
@@ -130,12 +108,7 @@ class Records:
     def to_end(
         self, work: Commit | Seal | Publish, schemas: Callable[[int], TableSchema | None]
     ) -> tuple[OpenLoad, TableSchema]:
-        """Give the load that a step is to show, or to seal.
-
-        Raises
-        ------
-        Refused
-        """
+        """Check that a commit, seal or publish is allowed, and return the load and its table's schema."""
         self.check_new(work.job, work.epoch)
         load, schema = self.open(work.load, schemas)
         begin = load.begin
@@ -163,11 +136,11 @@ class Records:
         return load, schema
 
     def seal(self, load: OpenLoad, position: int) -> None:
-        """Note that a load is sealed."""
+        """Record that a load was sealed at a log position."""
         self.loads[load.begin.load] = msgspec.structs.replace(load, sealed_at=position)
 
     def commit(self, end: Commit | Publish, position: int) -> None:
-        """Note that a load is shown."""
+        """Close a load and record its job's epoch as committed."""
         del self.loads[end.load]
         self.jobs.pop(end.job, None)
         self.jobs[end.job] = CommittedJob(end.job, end.epoch, position)
@@ -176,12 +149,7 @@ class Records:
 
 
 def check_stage(work: Stage, begin: Begin, schema: TableSchema) -> None:
-    """Check what comes to be staged.
-
-    Raises
-    ------
-    Refused
-    """
+    """Check the numbering and column types of a chunk to be staged."""
     if not _is_attempt(work.partition, work.attempt):
         raise Refused("invalid", NO_ATTEMPT)
     if not 0 <= work.chunk <= NUMBER_MAX:
@@ -202,10 +170,10 @@ def _is_attempt(partition: int, attempt: int) -> bool:
 
 
 def part_of(partition: int, attempt: int) -> int:
-    """Give a partition and an attempt at it as one number, by which partitions ascend."""
+    """Pack a partition and an attempt into one integer that sorts by partition."""
     return partition << ATTEMPT_MAX.bit_length() | attempt
 
 
 def place(chunk: int, row: int) -> int:
-    """Give a chunk and a row of it as one number, by which rows ascend."""
+    """Pack a chunk number and a row index into one integer that sorts in load order."""
     return chunk << 32 | row

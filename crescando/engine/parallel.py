@@ -1,9 +1,7 @@
-"""Work that may be done at once: the engine says what, its driver how.
+"""The interface through which an engine runs tasks in parallel; the engine has no threads of its own.
 
-Rules of the file: the engine has no threads. Tasks handed over together neither
-wait for one another nor change what another reads, and their results are used
-in the order of the tasks, so that who does them, and when, changes the time
-and nothing else.
+Tasks submitted together must not wait for one another or modify what another reads. Their results are used
+in task order, so scheduling affects only speed. `runtime.scan_threads` supplies the thread pool.
 """
 
 from __future__ import annotations
@@ -15,37 +13,37 @@ T = TypeVar("T")
 
 
 class Workers(Protocol):
-    """Whoever does tasks, several of them at once."""
+    """An executor that may run tasks in parallel."""
 
     @property
     def width(self) -> int:
-        """How many are done at once, at most."""
+        """The maximum number of tasks that run at once."""
         ...
 
     def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
-        """Do tasks and give their results, in order.
+        """Run the tasks and return their results in order.
 
-        Returns when all are done. If some fail, the first one's error is raised, and then.
+        If tasks fail, the first one's exception is raised once no task is still running.
         """
         ...
 
 
 class InTurn:
-    """Does one task after the other, in the caller's thread."""
+    """Runs tasks one after another in the calling thread."""
 
     width = 1
 
     def run(self, tasks: Sequence[Callable[[], T]]) -> list[T]:
-        """Do tasks and give their results, in order."""
+        """Run the tasks and return their results in order."""
         return [task() for task in tasks]
 
 
 IN_TURN = InTurn()
 
 VALUES_MIN = 1 << 16
-"""Where tasks copy fewer values than this in all, handing them over takes longer than it saves."""
+"""Below this total number of values to copy, dispatching to threads costs more than it saves."""
 
 
 def worth(workers: Workers, n_values: int) -> Workers:
-    """Give who had best copy so many values: the workers if these are many."""
+    """Return `workers` if copying `n_values` values is worth parallelising, otherwise `SERIAL`."""
     return workers if n_values >= VALUES_MIN else IN_TURN

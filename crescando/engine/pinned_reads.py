@@ -1,4 +1,7 @@
-"""Validation and sub-ranges of pinned reads, shared by both engines."""
+"""Validation and sub-ranges of reads from a pinned snapshot, shared by both engines.
+
+Such a read splits its key range into sub-ranges of equal width and returns its rows in sub-range order.
+"""
 
 from __future__ import annotations
 
@@ -22,12 +25,9 @@ def check_pinned_read(
     key_range: KeyRange,
     n_strips: int,
 ) -> Plan:
-    """Give the plan of a read that can be given strip by strip.
+    """Return `plan` if the read can be paged by sub-range; raise `StatementError` if not.
 
-    Raises
-    ------
-    StatementError
-        If it cannot.
+    `plan` is an exception if planning failed.
     """
     if isinstance(plan, Exception):
         raise StatementError(str(plan))
@@ -43,6 +43,6 @@ def check_pinned_read(
 
 
 def strip_of(position: int, key_range: KeyRange, n_strips: int) -> int:
-    """Give in which strip of a range a position lies."""
+    """Return the index of the sub-range that contains a ring position."""
     width = -(-(key_range.high - key_range.low + 1) // n_strips)
     return (position - key_range.low) // width

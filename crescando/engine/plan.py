@@ -1,10 +1,11 @@
-"""What a shape means for execution: conjuncts, access paths, columns used.
+"""Analyse a statement shape for execution: its conjuncts, access paths and columns.
 
-Rules of the file: a plan is a function of shape and schema alone, so it is
-made once and kept. An *access path* is a part of the predicate that a
-predicate index can serve: it must be TRUE for the whole to be TRUE or ERROR,
-and is never an ERROR itself (plain columns and constants only), which is why
-rows that fail it may be skipped. A computed term serves too, with more care.
+A plan depends only on the shape and the schema, so engines cache it. The scan engine chooses among the
+paths in each cycle.
+
+An *access path* is a set of conjuncts that a predicate index can serve. Rows that fail a `ColumnPath` may be
+skipped: it compares a column with constants and so cannot raise an error, and it must be TRUE for the whole
+predicate to be TRUE or ERROR.
 """
 
 from __future__ import annotations
@@ -19,8 +20,10 @@ from crescando.engine.validate import parameters_in, parameters_of, terms_of, va
 from crescando.schema import TableSchema
 
 PATHS_MAX = 16
-"""Paths of columns, and of computed terms, that are thought of: a predicate may have thousands of conjuncts,
-and each path has its list of the others."""
+"""Maximum column paths, and computed paths, per plan.
+
+A predicate may have thousands of conjuncts, and each path lists the remaining ones.
+"""
 
 _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
@@ -31,21 +34,19 @@ def _has_point(comparisons: tuple[tuple[str, Parameter], ...]) -> bool:
 
 @dataclass(frozen=True, slots=True)
 class Access:
-    """Comparisons of one column with constants, all of which must hold.
+    """A conjunction of comparisons between one column and constants.
 
     Attributes
     ----------
-    column : int
     comparisons : tuple of (str, Parameter)
-        Operator as seen from the column; ``in`` and ``like`` stand alone.
+        Operators, with the column on the left. ``in`` and ``like`` each form a path of their own.
     rest : tuple of Term
-        The predicate's other conjuncts; with ``like`` all of them.
+        Conjuncts to check on the matching rows. Includes a ``like``, since only its prefix is indexed.
     others : tuple of Term
-        The predicate's other conjuncts, with ``like`` too: what is left where
-        the beginning of a pattern says it all.
+        `rest` without that ``like``; sufficient if the pattern is a plain prefix.
     is_point : bool
-        Whether the column must equal a constant (or one of a list).
-    form : tuple
+        Whether the path is an equality or an IN list.
+    signature : tuple
         The column and the comparisons with renumbered parameters, which different shapes can share.
     """
 
@@ -57,33 +58,28 @@ class Access:
     form: tuple[int, tuple[tuple[str, Parameter], ...]] = field(init=False, compare=False)
 
     def __post_init__(self) -> None:
-        # Asked for again and again in each cycle.
+        # Precomputed, because every cycle uses them.
         renumbered = tuple((op, Parameter(i, p.type, p.many)) for i, (op, p) in enumerate(self.comparisons))
         object.__setattr__(self, "form", (self.column, renumbered))
         object.__setattr__(self, "is_point", _has_point(self.comparisons))
 
     @property
     def is_closed(self) -> bool:
-        """Whether the column is bounded from both sides by comparisons."""
+        """Whether the column has both a lower and an upper bound."""
         operators = {op for op, _ in self.comparisons}
         return not operators.isdisjoint((">", ">=")) and not operators.isdisjoint(("<", "<="))
 
     @property
     def parts(self) -> tuple[Access, ...]:
-        """The path alone; see `Composite.parts`."""
+        """This path alone, for uniformity with `CompositePath.parts`."""
         return (self,)
 
 
 @dataclass(frozen=True, slots=True)
 class Composite:
-    """Several columns that are compared with constants at once.
+    """An access path over several columns.
 
-    Attributes
-    ----------
-    parts : tuple of Access
-        Equalities; the last one may be a range with both ends.
-    rest : tuple of Term
-        The predicate's other conjuncts.
+    `parts` are equalities, optionally followed by one closed range. `rest` holds the remaining conjuncts.
     """
 
     parts: tuple[Access, ...]
@@ -92,20 +88,18 @@ class Composite:
 
 @dataclass(frozen=True, slots=True)
 class Computed:
-    """Comparisons of one computed term with constants, all of which must hold.
+    """A conjunction of comparisons between one expression and constants.
 
-    Unlike a column a term can be an ERROR; see `engine.scan.match.computed`.
+    Unlike a column, the expression can raise an error; see `engine.scan.match.computed`.
 
     Attributes
     ----------
     term : Apply
-        Of any type but texts; it may have parameters of its own, but no lists.
-    comparisons : tuple of (str, Parameter)
-        As of `Access`.
-    rest, whole : tuple of Term
-        The predicate's other conjuncts, and all of them.
-    is_point : bool
-        Whether the term must equal a constant (or one of a list).
+        The expression. It is not a string, and may contain parameters other than IN lists.
+    comparisons, is_point
+        As in `ColumnPath`.
+    rest, conjuncts : tuple of Term
+        The remaining conjuncts of the predicate, and all of them.
     """
 
     term: Apply
@@ -120,37 +114,30 @@ class Computed:
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """A shape made ready.
+    """A validated shape and its analysis.
 
     Attributes
     ----------
-    shape : Shape
     conjuncts : tuple of Term
-        The predicate, flattened; empty if every row matches.
-    accesses : tuple of Access
-        Points before intervals.
-    comparisons : tuple of Access
-        The accesses that are one interval of stored values: not lists, patterns or string ranges.
+        The predicate split at AND; empty if every row matches.
+    column_paths : tuple of ColumnPath
+        Equalities and IN lists first.
+    comparisons : tuple of ColumnPath
+        The paths that are one interval of stored values: not lists, patterns or string ranges.
     residual : tuple of Term
         The conjuncts that `comparisons` do not cover.
     output : bytes
         Equal for reads that can share a collector; empty if the output has parameters or a limit.
-    composites : tuple of Composite
-    computed : tuple of Computed
-    parameters : tuple of Parameter
-    tests_constants : bool
-        Whether the predicate has parameters.
     tested, assigned, used : frozenset of int
-        Column ids: in the predicate; written by an update or given by an
-        insert or upsert; occurring anywhere.
-    is_read, gives_rows : bool
-        Whether the statement is a read; an insert or upsert.
+        Ids of the columns in the predicate, of those written, and of all that occur.
+    is_insert : bool
+        Whether the statement is an insert or upsert.
     fixes_key : bool
         Whether equalities cover the primary key.
     is_simple : bool
         Whether the cost per row is small and fixed: plain comparisons, and only columns, parameters,
         their sums and differences, or counts elsewhere.
-    condenses : bool
+    reduces_rows : bool
         Whether the statement is a read that aggregates or limits its rows, and so needs no list of them.
     """
 
@@ -175,13 +162,7 @@ class Plan:
 
 
 def make_plan(shape: Shape, schema: TableSchema) -> Plan:
-    """Validate a shape and plan it.
-
-    Raises
-    ------
-    StaleShape, StatementError
-        As `engine.validate.validate_shape`.
-    """
+    """Validate and plan a shape. Raises `StaleShape` or `StatementError`, as `validate_shape` does."""
     validate_shape(shape, schema)
     conjuncts = () if shape.where is None else tuple(_flatten(shape.where))
     assigned = {assignment.column for assignment in shape.assignments} | set(shape.columns)
@@ -230,7 +211,7 @@ def _is_plain(op: str, parameter: Parameter) -> bool:
 
 
 def n_nodes(term: Term) -> int:
-    """Count the operators, columns and parameters of a term."""
+    """Count the operators, columns and parameters of an expression."""
     count, pending = 0, [term]
     while pending:
         node = pending.pop()
@@ -247,7 +228,7 @@ def _flatten(term: Term) -> list[Term]:
 
 
 def _accesses(conjuncts: tuple[Term, ...]) -> list[tuple[Access, frozenset[int]]]:
-    """Give the columns' paths, points first, each with the places of its conjuncts."""
+    """Return the column paths, equalities and IN lists first, each with the indexes of its conjuncts."""
     found = [
         (term.column, comparisons, places)
         for term, comparisons, places in _compared(conjuncts)
@@ -266,7 +247,7 @@ def _accesses(conjuncts: tuple[Term, ...]) -> list[tuple[Access, frozenset[int]]
     accesses = []
     for column, comparisons, places in found[:PATHS_MAX]:
         others = _without(conjuncts, places)
-        # What a pattern begins with is a range; whether the rest matches is seen on the survivors.
+        # The index matches only the pattern's prefix, so the candidates are checked against all of it.
         rest = conjuncts if comparisons[0][0] == "like" else others
         accesses.append((Access(column, comparisons, rest, others), places))
     return accesses
@@ -290,9 +271,9 @@ def _computed(conjuncts: tuple[Term, ...]) -> tuple[Computed, ...]:
 def _compared(
     conjuncts: tuple[Term, ...],
 ) -> list[tuple[Term, tuple[tuple[str, Parameter], ...], frozenset[int]]]:
-    """Group comparisons with constants by what is compared; an IN is a group of its own.
+    """Group comparisons with constants by their other operand; each IN is a group of its own.
 
-    Gives for each the term, its comparisons, and their places among the conjuncts.
+    Return (operand, comparisons, conjunct indexes) for each group.
     """
     by_term: dict[Term, dict[int, tuple[str, Parameter]]] = {}
     lists: list[tuple[int, Term, Parameter]] = []
@@ -306,7 +287,7 @@ def _compared(
         else:
             by_term.setdefault(term, {})[place] = (op, parameter)
     for term, parts in by_term.items():
-        # An equality says it all; ranges beside it are checked on its few survivors.
+        # Index only the equalities, if any; ranges are then checked on the few matching rows.
         points = {place: part for place, part in parts.items() if part[0] == "="}
         by_term[term] = points or parts
     compared = [(term, tuple(parts.values()), frozenset(parts)) for term, parts in by_term.items()]
@@ -317,7 +298,7 @@ def _compared(
 def _composites(
     accesses: list[tuple[Access, frozenset[int]]], conjuncts: tuple[Term, ...]
 ) -> tuple[Composite, ...]:
-    """Combine all equalities, with each of the closed ranges or without one."""
+    """Return all equalities combined with each closed range, and on their own if there are several."""
     equalities = [one for one in accesses if one[0].comparisons[0][0] == "="]
     ranges = [one for one in accesses if not one[0].is_point and one[0].is_closed]
     if not equalities:
@@ -339,7 +320,7 @@ def _without(conjuncts: tuple[Term, ...], places: frozenset[int]) -> tuple[Term,
 
 
 def comparison_of(term: Term) -> tuple[Term, str, Parameter] | None:
-    """Read ``term op constant``, either way round, as (term, op, constant)."""
+    """Return (expression, op, parameter) for a comparison with a constant on either side, or None."""
     if not isinstance(term, Apply) or len(term.args) != 2:
         return None
     left, right, op = term.args[0], term.args[1], term.op

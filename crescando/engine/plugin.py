@@ -1,4 +1,4 @@
-"""Create the engine of a storage node from a plug-in, and complete it to the full `Engine` interface."""
+"""Create a storage node's engine from a plug-in, wrapped so that it offers the full `Engine` interface."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ _CAPABILITIES: dict[str, type] = {
 }
 
 _RETURN_HANDLES = frozenset({"image", "pin", "read"})
-"""Methods whose results run more of the plug-in's code."""
+"""Methods that return a plug-in's object, which must be wrapped too."""
 
 
 def missing_methods(engine: object, contract: type) -> list[str]:
@@ -76,7 +76,7 @@ def create_engine(plugin: Plugin, workers: Workers, node: str, *, durable: bool 
 
 
 class _Attributed:
-    """Forwards to an object of a plug-in and names the plug-in in its exceptions."""
+    """Forwards calls to a plug-in's object and converts its exceptions to a `PluginError` that names it."""
 
     def __init__(self, inner: Any, plugin: Plugin) -> None:
         self._inner = inner
@@ -116,7 +116,7 @@ class _Adapter(_Attributed):
         return partial(self._call, name) if callable(getattr(self._inner, name, None)) else None
 
     def execute(self, entries: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
-        # Plug-ins are promised tuples, which a `Row` is not.
+        # The plug-in contract specifies tuples, so convert any single-row `Row`.
         entries = [
             replace(x, parameters=tuple(x.parameters)) if isinstance(x, Operation) else x for x in entries
         ]
@@ -155,7 +155,7 @@ class _Adapter(_Attributed):
         self._call("capture", tables)
 
     def weigh(self, scope: Scope) -> Any:
-        # Moves are planned before they are refused; equal weights also keep the balancer idle.
+        # Moves are planned before they are refused; equal sizes also keep the balancer idle.
         weigh = self._optional("weigh")
         return weigh(scope) if weigh else (0, 0)
 

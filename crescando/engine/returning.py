@@ -1,10 +1,11 @@
-"""RETURNING: the images of the rows that writes changed, as they were before and after.
+"""Collect the RETURNING rows of writes in the scan engine.
 
-Rules of the file: images are taken at the write's own moment in the order. An
-output is a column of one image, and NULL where that image does not exist
-(before an insert, after a delete); no output can fail, since a write that has
-happened must not fail by what it tells. Rejected rows return nothing. Rows are
-kept per arc, with the counts, so that whoever tells a range tells its rows.
+Invariants:
+
+- Each output is a plain column of the row just before or just after the write, and NULL before an insert or
+  after a delete. It is never an expression, which could fail after the write was applied.
+- Rejected rows return nothing.
+- Rows are kept per key range, like the counts, so the replica that reports a range also reports its rows.
 """
 
 from __future__ import annotations
@@ -19,16 +20,16 @@ from crescando.engine.expressions.values import Value, concatenate, to_column
 from crescando.engine.statement.shape import Column, Returned
 
 RETURNED_MAX = 1 << 16
-"""Rows that one write returns from one arc. Every owner keeps them until the client has
-them; beyond it the write happens all the same, and its client is told that they are lost."""
+"""Maximum rows that one write returns per key range, since every replica retains them for the client.
+
+A larger write is still applied, and the client is notified that its rows were not returned.
+"""
 
 
 class ReturnedRows:
-    """What the writes of one shape return.
+    """The RETURNING rows of the writes of one shape.
 
-    Parameters
-    ----------
-    outputs : sequence of Returned
+    A *cell* is an integer that identifies one write in one key range.
     """
 
     def __init__(self, outputs: Sequence[Returned]) -> None:
@@ -37,16 +38,9 @@ class ReturnedRows:
         self._pieces: list[list[Value]] = []
 
     def look(self, source: Source, rows: I64, exists: Mask | bool, *, is_before: bool) -> dict[int, Value]:
-        """Give the outputs, by place, that one kind of image decides.
+        """Return the outputs, by index, that come from the old (`is_before`) or the new version of `rows`.
 
-        Parameters
-        ----------
-        source : Source
-        rows : ndarray of int64, shape (n,)
-        exists : ndarray of bool, shape (n,), or bool
-            Whether there is such an image of each row.
-        is_before : bool
-            Which kind of image the source shows now.
+        `source` must hold that version. Outputs are NULL where `exists` is false.
         """
         found = {}
         for place, output in enumerate(self._outputs):
@@ -59,21 +53,13 @@ class ReturnedRows:
         return found
 
     def add(self, cells: I64, before: dict[int, Value], after: dict[int, Value]) -> None:
-        """Add rows.
-
-        Parameters
-        ----------
-        cells : ndarray of int64, shape (n,)
-            Which write in which arc each row belongs to.
-        before, after : dict of int to Value
-            From `look`.
-        """
+        """Add rows, given the cell of each and the two results of `outputs_from`."""
         outputs = before | after
         self._cells.append(cells)
         self._pieces.append([outputs[place] for place in range(len(self._outputs))])
 
     def by_cell(self) -> dict[int, tuple[Column, ...]]:
-        """Give the rows of each write in each arc, in no particular order; not those that are too many."""
+        """Return the rows of each cell in no particular order, omitting cells above `RETURNED_MAX`."""
         if not any(map(len, self._cells)):
             return {}
         lengths = [len(cells) for cells in self._cells]
@@ -87,7 +73,7 @@ class ReturnedRows:
         starts = np.append(True, ordered[1:] != ordered[:-1]).nonzero()[0]
         stops = np.append(starts[1:], len(ordered))
         whole = [value.take(order) for value in whole]
-        # Texts are cut down to those of each cell; other columns are sliced.
+        # String columns get a dictionary per cell; other columns are sliced.
         plain = {place: to_column(value) for place, value in enumerate(whole) if value.pool is None}
         rows = np.arange(len(order))
 

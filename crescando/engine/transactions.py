@@ -1,11 +1,12 @@
-"""Transactions: several writes that share one message and one position of the order.
+"""Validation of write batches: several writes that share one message and one log position.
 
-Rules of the file: a transaction's writes follow one another in a batch, so that
-each sees what those before it did and nobody sees any without the others. What
-the catalog or the statement itself forbids, forbids the whole transaction, alike
-on every owner: it is told for the first such write, and none of the others
-happens. A row that one of them rejects keeps its values, as with a write alone,
-and hinders no other: what happens to a row must not depend on rows elsewhere.
+Invariants:
+
+- The writes execute consecutively. Each sees the earlier ones, and no other operation sees only some.
+- If a write is invalid or does not match the schema, every replica refuses the whole batch and reports the
+  first such write.
+- A rejected row keeps its values and does not affect other rows, as in a single write: a row's outcome must
+  not depend on rows that another process may hold.
 """
 
 from __future__ import annotations
@@ -19,37 +20,39 @@ from crescando.engine.statement.shape import Operation
 from crescando.types import ProcessId
 
 STEP_ROWS = 1 << 32
-"""In a table without a key rows are told apart by position and ordinal; those of a transaction's
-next write begin so much higher."""
+"""The ordinals of write i of a batch start at ``i * STEP_ROWS``.
+
+This keeps the hidden key (log position, ordinal) of a table without a primary key unique.
+"""
 
 
 class Transactions:
-    """Which transactions of a batch cannot be executed, and why."""
+    """The write batches refused during one execution, each with its first failure."""
 
     def __init__(self) -> None:
         self._refused: dict[int, tuple[ProcessId, int, Failed]] = {}
 
     @property
     def refused(self) -> tuple[int, ...]:
-        """The positions of those of which nothing may happen."""
+        """The log positions of the refused batches."""
         return tuple(self._refused)
 
     def refuse(self, sender: ProcessId, step: int, failed: Failed) -> None:
-        """Note that a step cannot be executed at all."""
+        """Record that write number `step` of a batch is invalid."""
         known = self._refused.get(failed.position)
         if known is None or step < known[1]:
             text = f"write {step + 1} of the transaction: {failed.text}"
             self._refused[failed.position] = sender, step, msgspec.structs.replace(failed, text=text)
 
     def failed(self) -> Iterator[tuple[ProcessId, Failed]]:
-        """Give why each transaction was refused, in order."""
+        """Yield the sender and failure of each refused batch, in log order."""
         for position in sorted(self._refused):
             sender, _, failed = self._refused[position]
             yield sender, failed
 
 
 def units(operations: Sequence[Operation]) -> Iterator[Sequence[Operation]]:
-    """Give the operations one by one, but the writes of a transaction together."""
+    """Yield each write batch as one group, and every other operation as a group of one."""
     start = 0
     while start < len(operations):
         first, stop = operations[start], start + 1

@@ -1,11 +1,11 @@
-"""Distrust: every shape and parameter list from outside is checked before use.
+"""Validate untrusted statement shapes, parameters and transferred chunks before an engine uses them.
 
-Rules of the file: what passes here cannot make the engine raise, loop or read
-what it should not. Both sides run the same checks: clients, to answer a
-mistake at once; storages, because clients may lie. A faulty *shape* raises
-`StatementError`; a shape that merely names a column the schema no longer has
-is `StaleShape`, which asks the client to prepare again. Only allow-listed
-operators pass, and sizes are bounded by our own limits.
+Clients run the statement checks to report mistakes early; storage processes repeat them because they do not
+trust clients. Input that passes cannot make the engine raise, loop or read out of bounds: only allow-listed
+operators are accepted, and all sizes are bounded.
+
+A malformed statement raises `StatementError`. One that no longer matches the schema raises `StaleShape`, and
+the client prepares it again. A malformed chunk from another process raises `InvariantError`.
 """
 
 from __future__ import annotations
@@ -35,41 +35,35 @@ from crescando.errors import (
 from crescando.schema import ColumnDef, DataType, TableSchema
 
 DEPTH_MAX = 200
-"""Nesting of one term; keeps every recursive walk far from the interpreter's limit."""
+"""Maximum nesting of an expression; keeps recursive walks well below Python's recursion limit."""
 
 NODES_MAX = 20_000
-"""Nodes of one shape; a predicate of 5,000 comparisons has 15,001."""
+"""Maximum nodes per shape; a predicate of 5,000 comparisons has 15,001."""
 
 OUTPUTS_MAX = 4_096
-"""Projections, aggregates or assignments of one shape."""
+"""Maximum projections, aggregates or assignments per shape."""
 
 NAMES_MAX = 64 * 1024
-"""Characters of all outputs' names: with them a valid shape is below `statement.SHAPE_BYTES_MAX`."""
+"""Maximum total length of the output names, which keeps a valid shape below `SHAPE_BYTES_MAX`."""
 
 PARAMETERS_MAX = NODES_MAX
-"""Parameters of one operation (an IN list is one)."""
+"""Maximum parameters per operation; an IN list counts as one."""
 
 
-class StaleShape(Exception):  # noqa: N818  # A signal to prepare again, not a fault.
-    """The shape names a table or column that does not exist (any more), or has another type."""
+class StaleShape(Exception):  # noqa: N818  # Signals the client to prepare again.
+    """The shape refers to a table or column that does not exist or has a different type."""
 
 
 def validate_shape(shape: Shape, schema: TableSchema) -> None:
-    """Check a shape against the allow-list and a table's schema.
-
-    Parameters
-    ----------
-    shape : Shape
-    schema : TableSchema
-        The table that ``shape.table`` names, with catalog ids.
+    """Check a shape against the operator allow-list and its table's schema.
 
     Raises
     ------
     StaleShape
-        If it names another table, or a column that the schema lacks or types
-        differently, or if a schema change has altered its meaning; see `with_names`.
+        If it refers to another table, or to a column that is missing or has another type, or if a schema
+        change has altered its meaning; see `with_name_check`.
     StatementError
-        If it is malformed whatever the schema.
+        If it is malformed under any schema.
     """
     if shape.table != schema.id:
         raise StaleShape(f"the statement refers to table {shape.table}, not {schema.id}")
@@ -97,7 +91,7 @@ def _names_digest(shape: Shape, schema: TableSchema) -> int:
 
 
 def columns_of(term: Term) -> frozenset[int]:
-    """Give the ids of the columns that a term reads."""
+    """Return the ids of the columns that an expression reads."""
     found: set[int] = set()
     pending = [term]
     while pending:
@@ -110,13 +104,7 @@ def columns_of(term: Term) -> frozenset[int]:
 
 
 def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any, ...]) -> None:
-    """Check an operation's parameters against its (already valid) shape.
-
-    Raises
-    ------
-    StatementError
-        If a parameter is missing, or has another type than the shape states.
-    """
+    """Check an operation's parameters against its validated shape; raise `StatementError` on a mismatch."""
     if shape.kind in (Kind.INSERT, Kind.UPSERT):
         validate_rows(shape.columns, schema, parameters)
         return
@@ -136,12 +124,12 @@ def validate_parameters(shape: Shape, schema: TableSchema, parameters: tuple[Any
 
 
 def parameters_of(shape: Shape) -> tuple[Parameter, ...]:
-    """Give every distinct parameter of a shape, by index."""
+    """Return the distinct parameters of a shape, ordered by index."""
     return parameters_in(terms_of(shape))
 
 
 def parameters_in(terms: tuple[Term, ...]) -> tuple[Parameter, ...]:
-    """Give every distinct parameter of some terms, by index."""
+    """Return the distinct parameters of some expressions, ordered by index."""
     found: dict[Parameter, None] = {}
     pending: list[Term] = list(terms)
     while pending:
@@ -154,7 +142,7 @@ def parameters_in(terms: tuple[Term, ...]) -> tuple[Parameter, ...]:
 
 
 def terms_of(shape: Shape) -> tuple[Term, ...]:
-    """Give every root term of a shape: predicate, outputs, assignments and limit."""
+    """Return all top-level expressions of a shape: predicate, outputs, assignments and limit."""
     roots: list[Term] = [] if shape.where is None else [shape.where]
     roots.extend(shape.group_by)
     roots.extend(returned.column for returned in shape.returning)
@@ -186,11 +174,11 @@ def _validate_scalar(parameter: Parameter, value: Any) -> None:
 
 
 def fits(kind: DataType, value: Any) -> bool:
-    """Whether a Python object is a physical value of a type, other than NULL."""
+    """Return whether `value` is a non-NULL physical value of the type."""
     if type(value) not in _PYTHON_TYPES.get(kind, (int,)):
         return False
     if type(value) is not int:
-        # A longer float is compared as a float64, and rounded by a cast.
+        # An inexact float32 would be compared as a float64 but rounded by a cast.
         return kind is not DataType.FLOAT32 or is_single(value)
     if kind.is_decimal:
         return bool(abs(value) < 10**kind.precision)
@@ -198,14 +186,9 @@ def fits(kind: DataType, value: Any) -> bool:
 
 
 def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: tuple[Any, ...]) -> None:
-    """Check the columns of some rows.
+    """Check the input columns of an insert, upsert or load chunk.
 
-    Raises
-    ------
-    StaleShape
-        If the schema lacks one.
-    StatementError
-        If they are not of its types, or of different lengths.
+    Raises `StaleShape` if a column is not in the schema, and `StatementError` for a wrong type or length.
     """
     row: object = parameters
     if type(row) is Row and not carries_positions(schema):
@@ -234,13 +217,7 @@ def validate_rows(column_ids: tuple[int, ...], schema: TableSchema, parameters: 
 
 
 def validate_piece(piece: Piece, schema: TableSchema) -> None:
-    """Check what another process's engine gave of a table.
-
-    Raises
-    ------
-    InvariantError
-        If it follows another version of the schema, or its columns are not those of this one.
-    """
+    """Check that a chunk from another engine matches the table's schema version and columns."""
     what = f"a chunk of table {schema.name!r}"
     _check_version(what, piece, schema)
     kinds = [(column.name, column.type) for column in schema.columns]
@@ -250,13 +227,7 @@ def validate_piece(piece: Piece, schema: TableSchema) -> None:
 
 
 def validate_staged(piece: Piece, schema: TableSchema, kinds: list[tuple[int, DataType]]) -> None:
-    """Check rows that a load has staged in another process's engine, whose columns are of some ids and types.
-
-    Raises
-    ------
-    InvariantError
-        If it follows another version of the schema, or its columns are not those.
-    """
+    """Check that a chunk of staged rows matches the schema version and the (column id, type) pairs."""
     what = f"a staged chunk of table {schema.name!r}"
     _check_version(what, piece, schema)
     _validate_kinds(what, piece, [(str(column_id), kind) for column_id, kind in kinds])
@@ -304,14 +275,9 @@ def _validate_column(name: str, column: Column) -> None:
 
 
 def validate_load(begin: Begin, schema: TableSchema) -> None:
-    """Check what a load is to give of a table.
+    """Check that a bulk load supplies the columns that its kind of write needs.
 
-    Raises
-    ------
-    StaleShape
-        If the schema lacks one of its columns.
-    StatementError
-        If a row could not be what the load says.
+    Raises `StaleShape` if a column is not in the schema, and `StatementError` otherwise.
     """
     if len(set(begin.columns)) != len(begin.columns):
         raise StatementError("a column is specified twice")
@@ -338,7 +304,7 @@ def validate_load(begin: Begin, schema: TableSchema) -> None:
 
 
 class _Walk:
-    """One pass over a shape, counting nodes as it goes."""
+    """Checks the clauses and types of a shape in one pass, and limits its size."""
 
     def __init__(self, schema: TableSchema) -> None:
         self.schema = schema
@@ -367,7 +333,7 @@ class _Walk:
             aggregate_type(aggregate.function, None if aggregate.term is None else self.term(aggregate.term))
 
     def _fields(self, shape: Shape) -> None:
-        """Check that the shape has the parts its kind needs and no others."""
+        """Check that the shape has exactly the clauses that its kind allows."""
         outputs = (shape.projections, shape.aggregates, shape.group_by, shape.assignments, shape.columns)
         if max(map(len, (*outputs, shape.order, shape.returning))) > OUTPUTS_MAX:
             raise StatementError(f"a statement can have at most {OUTPUTS_MAX} outputs")
@@ -424,7 +390,7 @@ class _Walk:
             raise StatementError(f"table {self.schema.name!r} has no primary key, which upsert requires")
 
     def term(self, term: Term, depth: int = 1) -> DataType:
-        """Check one term and give its type."""
+        """Check an expression and return its type."""
         self.n_nodes += 1
         if self.n_nodes > NODES_MAX:
             raise PredicateError(f"a statement can have at most {NODES_MAX} nodes; simplify it")

@@ -1,9 +1,12 @@
-"""What writes did: columns for the many that only affected rows, remarks for the few that did more.
+"""The results of writes: affected and rejected row counts per key range, and RETURNING rows.
 
-Rules of the file: nothing here costs a Python object for each write but
-`Written.reports`, which whoever tells a user calls last. The writes of one
-`Written` ascend in position; those of a transaction follow one another, told
-apart by their step, and are never parted.
+Engines produce `Written`, which stores the counts of many writes in arrays and needs a `Remark` object only
+for a write that rejected or returned rows. `Written.reports` creates objects per write, so it is called last.
+
+Invariants:
+
+- The writes of a `Written` are in log order.
+- The writes of a write batch are consecutive, distinguished by `step`, and never split between results.
 """
 
 from __future__ import annotations
@@ -22,27 +25,27 @@ from crescando.types import KeyRange, Scope
 
 
 class Rejection(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """The smallest rejected key of one write in one range, and its cause."""
+    """The smallest key that one write rejected in one key range, and the cause."""
 
     key: tuple[Scalar, ...]
     cause: str
 
 
 class Count(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one write did to the rows of one ring arc (or part of an arc)."""
+    """The result of one write in one key range, or in part of one."""
 
     key_range: KeyRange
     affected: int
     rejected: int
     rejection: Rejection | None = None
     returned: tuple[Column, ...] = ()
-    """A row per row affected, if the write returns any; empty also if they are too many."""
+    """The RETURNING columns, one row per affected row; empty if there are none or too many."""
     step: int = 0
-    """Which write of the transaction did it."""
+    """Index of the write within its write batch."""
 
 
 class Report(msgspec.Struct, frozen=True, gc=False):
-    """What one write, or one transaction, did: arc by arc, and step by step."""
+    """The result of one write or write batch, with a `Count` per step and key range."""
 
     number: int
     position: int
@@ -50,14 +53,9 @@ class Report(msgspec.Struct, frozen=True, gc=False):
 
 
 class Remark(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one write did in one arc beside affecting rows.
+    """The rejected and returned rows of one write in one key range.
 
-    Attributes
-    ----------
-    write, arc : int
-        Indices into the writes and arcs of a `Written`.
-    rejected, rejection, returned
-        As of `Count`.
+    `write` and `arc` index the writes and key ranges of a `Written`. The other fields are as in `Count`.
     """
 
     write: int
@@ -68,22 +66,24 @@ class Remark(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def returned_bytes(self) -> int:
-        """What the rows it returns take in memory, about."""
+        """Approximate memory use of the returned rows in bytes."""
         return sum(map(column_bytes, self.returned))
 
 
 class Written(msgspec.Struct, frozen=True, array_like=True):
-    """What writes of one sender did in the ring arcs that a process owns *and* they touch.
+    """The results of one sender's writes, in the key ranges that the process owns and the writes touch.
 
     Attributes
     ----------
     number, position, step : ndarray of int64, shape (n,)
-        Ascending in position and step; the writes of a transaction share number and position.
+        Sequence number, log position and index within the write batch, ordered by position and step.
+        The writes of a write batch share number and position.
     arcs : tuple of KeyRange
-    affected : ndarray of int64, shape (n * n_arcs,)
-        Rows that write i affected in arc j, at ``i * n_arcs + j``.
+        The key ranges.
+    affected : ndarray of int64, shape (n * n_ranges,)
+        Rows that write i affected in range j, at ``i * n_ranges + j``.
     remarks : tuple of Remark
-        Ascending by write and arc.
+        Rejected and returned rows, ordered by write and range.
     """
 
     number: I64
@@ -95,7 +95,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
 
     @classmethod
     def of(cls, number: int, position: int, counts: Sequence[Count], step: int = 0) -> Written:
-        """Give what one write did."""
+        """Return the result of a single write, from its count in each key range."""
         remarks = tuple(
             Remark(0, arc, count.rejected, count.rejection, count.returned)
             for arc, count in enumerate(counts)
@@ -115,23 +115,23 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def n_bytes(self) -> int:
-        """What it takes in memory, about."""
+        """Approximate memory use in bytes."""
         columns = self.number.nbytes + self.position.nbytes + self.step.nbytes + self.affected.nbytes
         return columns + sum(_REMARK_BYTES + remark.returned_bytes for remark in self.remarks)
 
     @property
     def begins(self) -> Mask:
-        """Where a write stands alone or is the first of its transaction; shape (n,)."""
+        """A mask of the writes that stand alone or begin a write batch."""
         fresh = np.ones(len(self), np.bool_)
         fresh[1:] = self.number[1:] != self.number[:-1]
         return fresh
 
     def matrix(self) -> I64:
-        """Give the rows affected, shape (n, n_arcs)."""
+        """Return the affected row counts with shape (n, n_ranges)."""
         return self.affected.reshape(len(self), len(self.arcs))
 
     def keep(self, writes: I64 | Mask | slice) -> Written:
-        """Give some of the writes, in the order in which they are named."""
+        """Return the selected writes, in the order of the selection."""
         number = self.number[writes]
         remarks: tuple[Remark, ...] = ()
         if self.remarks:
@@ -144,15 +144,15 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
         return Written(number, self.position[writes], self.step[writes], self.arcs, affected, remarks)
 
     def after(self, number: int) -> Written:
-        """Give the writes whose number is above one."""
+        """Return the writes with a sequence number above `number`."""
         return self.keep(slice(int(np.searchsorted(self.number, number, side="right")), None))
 
     def within(self, scope: Scope) -> Written:
-        """Give what the writes did in the arcs that lie in a scope."""
+        """Return the results for the key ranges that lie entirely within a scope."""
         return self._of_arcs([place for place, arc in enumerate(self.arcs) if _is_within(arc, scope)])
 
     def touching(self, scope: Scope) -> Written:
-        """Give what the writes did in the arcs of which anything lies in a scope."""
+        """Return the results for the key ranges that overlap a scope."""
         return self._of_arcs([place for place, arc in enumerate(self.arcs) if _touches(arc, scope)])
 
     def _of_arcs(self, kept: list[int]) -> Written:
@@ -171,7 +171,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
         )
 
     def without_returned(self, writes: Container[int]) -> Written:
-        """Give the same without the rows that some writes returned."""
+        """Return a copy without the RETURNING rows of the writes at these indexes."""
         remarks = tuple(
             msgspec.structs.replace(remark, returned=()) if remark.write in writes else remark
             for remark in self.remarks
@@ -179,7 +179,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
         return msgspec.structs.replace(self, remarks=remarks)
 
     def reports(self) -> Iterator[Report]:
-        """Give what each write or transaction did."""
+        """Yield one report per write or write batch."""
         told, numbers, positions = self._counts(), self.number.tolist(), self.position.tolist()
         if len(set(numbers)) == len(numbers):
             yield from map(Report, numbers, positions, told)
@@ -190,7 +190,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
             yield Report(numbers[start], positions[start], counts)
 
     def _counts(self) -> list[tuple[Count, ...]]:
-        """Give the counts of each write; those that affected as many rows share them."""
+        """Return the counts of each write; writes with equal counts share one tuple."""
         known: dict[tuple[int, ...], tuple[Count, ...]] = {}
 
         def plain(row: tuple[int, ...]) -> tuple[Count, ...]:
@@ -214,7 +214,7 @@ class Written(msgspec.Struct, frozen=True, array_like=True):
 
 
 _REMARK_BYTES = 256
-"""What a remark takes beside returned rows, about."""
+"""Approximate size of a `Remark`, excluding returned rows."""
 
 
 def _remarked(count: Count, remark: Remark | None) -> Count:
@@ -232,7 +232,7 @@ def _touches(key_range: KeyRange, scope: Scope) -> bool:
 
 
 def join_written(pieces: Sequence[Written]) -> Written:
-    """Put what some writes did in the same arcs into the order of their positions."""
+    """Merge results that have the same key ranges into log order."""
     if len(pieces) == 1:
         return pieces[0]
     starts = np.cumsum([0, *map(len, pieces)]).tolist()
@@ -252,7 +252,7 @@ def join_written(pieces: Sequence[Written]) -> Written:
 
 
 def cut_written(written: Written, piece_bytes: int) -> list[Written]:
-    """Cut into pieces whose returned rows weigh about so many bytes; a transaction stays whole."""
+    """Split a result into pages with about `page_bytes` of returned rows, keeping write batches whole."""
     if not any(remark.returned for remark in written.remarks):
         return [written]
     weights = np.zeros(len(written), np.int64)

@@ -1,4 +1,4 @@
-"""The reference engine: one dictionary per table, evaluated one row at a time.
+"""The reference engine: one Python dict per table, evaluated one row at a time.
 
 It is kept simple so that faster engines can be checked against it. It also serves
 tests and benchmarks of other layers, and as an example for engine authors. It

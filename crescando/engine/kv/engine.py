@@ -56,7 +56,7 @@ _COUNTERS = (
 
 
 class KvEngine:
-    """The reference implementation of `Engine`, with one dictionary per table.
+    """The reference implementation of `Engine`, with one Python dict per table.
 
     Parameters
     ----------
@@ -77,7 +77,7 @@ class KvEngine:
         self._pins: tuple[weakref.ref[KvPin], ...] = ()
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """Set the key ranges of this engine; see `Engine.set_arcs`."""
+        """Set the key ranges of this engine; see `Engine.set_ranges`."""
         self._arcs = checked_arcs(arcs)
         for table in self._tables.values():
             table.set_arcs(self._arcs)
@@ -85,7 +85,7 @@ class KvEngine:
         self._heap.flush()
 
     def beside(self, arcs: Sequence[KeyRange]) -> KvEngine:
-        """Return a shadow engine for additional key ranges; see `Engine.beside`."""
+        """Return a shadow engine for additional key ranges; see `Engine.shadow`."""
         if self._main is not None:
             raise InvariantError("a shadow engine cannot create another shadow engine")
         other = KvEngine()
@@ -96,7 +96,7 @@ class KvEngine:
         return other
 
     def take_in(self, piece: Piece) -> None:
-        """Add a chunk transferred from another engine; see `Engine.take_in`."""
+        """Import one chunk of another engine's range snapshot; see `Engine.take_in`."""
         if piece.records is not None:
             self._loads.restore(piece.records)
             return
@@ -125,7 +125,7 @@ class KvEngine:
         other._tables, other._arcs, other._main = {}, (), None
 
     def image(self, scope: Scope) -> KvImage:
-        """Take a snapshot of key ranges; see `Engine.image`."""
+        """Take a range snapshot; see `Engine.image`."""
         check_held(scope, self._arcs)
         return KvImage(self._tables.values(), scope, self._loads)
 
@@ -191,7 +191,7 @@ class KvEngine:
     def _execute_unit(
         self, unit: Sequence[Operation], answers: dict[ProcessId, _Answers], cancelled: Cancelled | None
     ) -> None:
-        """Execute operations that are executed together."""
+        """Execute one operation or write batch, unless it is a cancelled read or any part is invalid."""
         sender, first = unit[0].sender, unit[0]
         if first.shape.kind is Kind.READ and cancelled and (sender, first.number) in cancelled():
             return
@@ -261,7 +261,7 @@ class KvEngine:
         counters["operations_per_scan_max"] = max(counters["operations_per_scan_max"], n_operations)
 
     def _plans_of(self, unit: Sequence[Operation], told: _Answers) -> list[Plan]:
-        """Give the plans of operations that are executed together; none if one of them cannot be."""
+        """Return a plan per operation, or an empty list if any of them is invalid."""
         plans = []
         for operation in unit:
             plan = self._plan_of(operation, told)
@@ -271,7 +271,7 @@ class KvEngine:
         return plans
 
     def _plan_of(self, operation: Operation, told: _Answers) -> Plan | None:
-        """Give an operation's plan; None, and why, if it cannot be executed."""
+        """Return an operation's plan, or record its failure in `builder` and return None."""
         table = self._tables.get(operation.shape.table)
         if table is None:
             told.fail(operation, "schema", f"table {operation.shape.table} does not exist")
@@ -300,7 +300,7 @@ class KvEngine:
             self._changes.append(tally.captured(operation.position))
 
     def _plan(self, shape: Shape, schema: TableSchema) -> Plan | Exception:
-        """Give the plan of a shape, or why it has none; kept by canonical encoding."""
+        """Return the cached plan of a shape, or the exception that planning raised."""
         key = shape.encode(), schema.version
         found = self._plans.get(key)
         if found is None:
@@ -315,7 +315,7 @@ class KvEngine:
 
 
 class _Answers:
-    """What one sender is told."""
+    """Collects the results of one execution for one sender."""
 
     def __init__(self) -> None:
         self._transactions = Transactions()
@@ -365,7 +365,7 @@ class _Answers:
 
 
 def _partials(shape: Shape, operation: Operation, found: list[list[Any]]) -> Partials:
-    """Give the groups of one read, each with one state per aggregate."""
+    """Group the rows of one read and compute its partial aggregates."""
     n_keys = len(shape.group_by)
     numbers: dict[tuple[Any, ...], int] = {}
     keys: list[list[Any]] = []
@@ -399,7 +399,7 @@ def _partials(shape: Shape, operation: Operation, found: list[list[Any]]) -> Par
 
 
 def _rows(shape: Shape, reads: list[tuple[Operation, list[list[Any]]]]) -> Rows:
-    """Put the answers of the reads of one shape end to end."""
+    """Concatenate the results of reads that share a shape."""
     operations = [operation for operation, _ in reads]
     numbers: dict[Any, int] = {}
     scope = [numbers.setdefault(operation.scope, len(numbers)) for operation in operations]

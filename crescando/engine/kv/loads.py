@@ -1,7 +1,6 @@
-"""Loads of the key-value engine: staged rows in dictionaries, shown one by one.
+"""Bulk loads in the reference engine: rows are staged in dicts and committed one at a time.
 
-Rules of the file: the steps do exactly what their contract says, row after row; see
-`crescando.engine.statement.load_steps`.
+`engine.statement.load_steps` specifies the steps, and `LoadExecutor` checks them before calling this code.
 """
 
 from __future__ import annotations
@@ -39,20 +38,23 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import KeyRange, Scope
 
 _Place = tuple[int, int, int]
-"""Of a staged row: its partition and attempt, its chunk and row, and its ring position."""
+"""Identifies a staged row, and sorts in load order: (`pack_attempt`, `pack_row`, ring position)."""
 
 
 @dataclass(slots=True)
 class HiddenRows:
-    """The rows of one load that are out of sight.
+    """The staged rows of one load.
 
     Attributes
     ----------
     column_ids : list of int
-        The columns that are given, and exist.
+        The supplied columns that still exist.
     rows : dict
-        Values by column id, hidden key behind them; not changed once they are here.
+        Each row's values by column id. The values are never modified, so snapshots can share them.
+    hidden_keys : dict
+        Each row's generated key, if the table has no primary key.
     is_sealed : bool
+        Whether the keys of these rows are reserved.
     """
 
     column_ids: list[int]
@@ -62,11 +64,14 @@ class HiddenRows:
 
     @property
     def n_values(self) -> int:
-        """How many values there are, places included."""
+        """The number of stored values, counting three per row id."""
         return len(self.rows) * (len(self.column_ids) + 3)
 
     def kinds(self, schema: TableSchema) -> list[tuple[int, DataType]]:
-        """Everything that travels of a row."""
+        """Return the (id, type) of each transferred column.
+
+        As in `engine.storage.table`, ids -1 and -2 are the hidden key, and -3 and -4 the load order.
+        """
         kinds = []
         for column_id in self.column_ids:
             column = schema.column_by_id(column_id)
@@ -76,7 +81,7 @@ class HiddenRows:
         return kinds + [(column_id, DataType.INT64) for column_id in (*hidden, -3, -4)]
 
     def keep(self, places: Iterable[_Place]) -> None:
-        """Let all other rows go."""
+        """Drop all rows except these."""
         kept = set(places)
         self.rows = {at: row for at, row in self.rows.items() if at in kept}
         self.hidden_keys = {at: key for at, key in self.hidden_keys.items() if at in kept}
@@ -87,11 +92,11 @@ class HiddenRows:
         self.keep(at for at in self.rows if at[0] in parts)
 
     def within(self, scope: Scope) -> list[_Place]:
-        """Give the rows that lie in some ring ranges."""
+        """Return the ids of the rows in a scope."""
         return [at for at in self.rows if lies_in(at[2], scope)]
 
     def columns(self, schema: TableSchema, places: Sequence[_Place]) -> tuple[Column, ...]:
-        """Give everything that travels of some rows."""
+        """Return these rows as the columns listed by `stored_columns`."""
         lists: dict[int, list[Any]] = {
             column_id: [self.rows[at][column_id] for at in places] for column_id in self.column_ids
         }
@@ -124,7 +129,7 @@ class _Shares(StepCounts):
 
 
 class KvLoads(LoadExecutor[KvTable, _Shares]):
-    """The loads of one key-value engine."""
+    """The bulk loads of one `KvEngine`."""
 
     def __init__(self, tables: dict[int, KvTable]) -> None:
         super().__init__(tables, _Shares)
@@ -132,12 +137,12 @@ class KvLoads(LoadExecutor[KvTable, _Shares]):
 
     @property
     def n_rows(self) -> int:
-        """How many rows are staged."""
+        """The number of staged rows."""
         return sum(len(hidden.rows) for hidden in self._hidden.values())
 
     @property
     def n_values(self) -> int:
-        """How many values they have, their places included."""
+        """The number of staged values, for size estimates."""
         return sum(hidden.n_values for hidden in self._hidden.values())
 
     def set_arcs(self, ranges: tuple[KeyRange, ...]) -> None:
@@ -164,7 +169,7 @@ class KvLoads(LoadExecutor[KvTable, _Shares]):
             self._hidden[load].hidden_keys.update(hidden.hidden_keys)
 
     def changed(self, table: int) -> None:
-        """Learn that a table has another schema, or is gone."""
+        """Update the staged rows after a table was altered or dropped."""
         schema = self._schema(table)
         for load in self._records.loads.values():
             if load.begin.table != table:
@@ -177,7 +182,7 @@ class KvLoads(LoadExecutor[KvTable, _Shares]):
         self._reserve()
 
     def _reserve(self) -> None:
-        """Tell tables which keys must not be born."""
+        """Recompute each table's reserved keys from the sealed loads."""
         for table in self._tables.values():
             table.reserved = set()
         for load in self._records.loads.values():
@@ -304,7 +309,7 @@ class KvLoads(LoadExecutor[KvTable, _Shares]):
             counts.add(LoadCount.REPLACED, arc)
 
     def pieces(self, scope: Scope) -> list[tuple[TableSchema, str, HiddenRows]]:
-        """Give what is staged in some ring ranges, as it is now."""
+        """Return the schema, load id and a copy of the staged rows for each load with rows in a scope."""
         found = []
         for load, hidden in self._hidden.items():
             schema = self._tables[self._records.loads[load].begin.table].schema
@@ -316,12 +321,9 @@ class KvLoads(LoadExecutor[KvTable, _Shares]):
         return found
 
     def take_in(self, piece: Piece) -> None:
-        """Add staged rows of another process's engine.
+        """Add staged rows transferred from another engine.
 
-        Raises
-        ------
-        InvariantError
-            If they do not fit the schema, lie outside the arcs, or are of a load that is not known.
+        Raises `InvariantError` if their load is not open, or they do not fit the schema or the key ranges.
         """
         hidden = self._hidden.get(piece.load)
         schema = self._schema(piece.table)

@@ -1,4 +1,4 @@
-"""Images of ring ranges, and the pieces in which they travel; see `engine.base.Image`."""
+"""Range snapshots of the reference engine, and the import of their chunks; see `engine.base.Image`."""
 
 from __future__ import annotations
 
@@ -19,24 +19,17 @@ from crescando.schema import DataType, TableSchema
 from crescando.types import Scope
 
 PIECE_BYTES = 1 << 20
-"""About what a piece weighs."""
+"""Target size of a chunk."""
 
 VALUE_BYTES = 80
-"""About what one value of a row takes: a reference and a Python object."""
+"""Estimated size of one value: a reference and a Python object."""
 
 _Kept = tuple[list[Any], tuple[Any, ...], int]
-"""Of a row: values, key and ring position, as they were."""
+"""A row's values, key and ring position at the time of the snapshot."""
 
 
 class KvImage:
-    """The rows of some ring ranges as they were; see `engine.base.Image`.
-
-    Parameters
-    ----------
-    tables : iterable of KvTable
-    scope : Scope
-    loads : KvLoads
-    """
+    """A snapshot of the rows in a scope. Its chunks hold the load records, table rows, then staged rows."""
 
     def __init__(self, tables: Iterable[KvTable], scope: Scope, loads: KvLoads) -> None:
         records = loads.records()
@@ -56,7 +49,7 @@ class KvImage:
         self._is_closed = False
 
     def piece(self, index: int) -> Piece:
-        """Give some of the rows; see `engine.base.Image.piece`."""
+        """Return chunk `index`."""
         if not 0 <= index < self.n_pieces or self._is_closed:
             raise InvariantError(
                 f"cannot read chunk {index} of {self.n_pieces}: out of range, or the snapshot is closed"
@@ -82,19 +75,13 @@ class KvImage:
         return Piece(schema.id, schema.version, positions, tuple(columns))
 
     def close(self) -> None:
-        """Let go of the rows; see `engine.base.Image.close`."""
+        """Release the rows."""
         self._pieces, self._staged = [], []
         self._is_closed = True
 
 
 def take_in(table: KvTable, piece: Piece) -> None:
-    """Add the rows of a piece to a table.
-
-    Raises
-    ------
-    InvariantError
-        If it does not fit the schema, or has rows outside the table's arcs.
-    """
+    """Add a chunk's rows to a table; raise `InvariantError` if they do not fit its schema or key ranges."""
     schema = table.schema
     validate_piece(piece, schema)
     lists = [column.to_list() for column in piece.columns]
@@ -108,7 +95,7 @@ def take_in(table: KvTable, piece: Piece) -> None:
 
 
 def _cut(rows: Sequence[_Kept]) -> Iterator[list[_Kept]]:
-    """Give the rows in pieces."""
+    """Split rows into chunks of about `CHUNK_BYTES`."""
     piece: list[_Kept] = []
     n_bytes = 0
     for row in rows:
@@ -122,5 +109,5 @@ def _cut(rows: Sequence[_Kept]) -> Iterator[list[_Kept]]:
 
 
 def _weight(row: _Kept) -> int:
-    """Give about what a row takes."""
+    """Estimate the size of a row."""
     return sum(VALUE_BYTES + (len(value) if isinstance(value, (str, bytes)) else 0) for value in row[0])

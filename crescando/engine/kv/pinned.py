@@ -1,4 +1,4 @@
-"""Tables pinned at one place of the order, and reads of them; see `engine.base.PinnedTables`."""
+"""Pinned snapshots of the reference engine, and paged reads from them."""
 
 from __future__ import annotations
 
@@ -21,13 +21,7 @@ Planner = Callable[[Shape, TableSchema], Plan | Exception]
 
 
 class KvPin:
-    """Some tables as they were; see `engine.base.PinnedTables`.
-
-    Parameters
-    ----------
-    tables : iterable of KvTable
-    planner : callable
-    """
+    """Snapshots of whole tables at one log position; implements `engine.base.PinnedTables`."""
 
     def __init__(self, tables: Iterable[KvTable], planner: Planner) -> None:
         self._tables = {table.schema.id: table.still() for table in tables}
@@ -36,11 +30,11 @@ class KvPin:
 
     @property
     def n_bytes(self) -> int:
-        """What its rows take, about, whoever else has them too."""
+        """Approximate size of the pinned rows, including those shared with the live tables."""
         return sum(VALUE_BYTES * len(table) for table in self._tables.values())
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
-        """Give rows and bytes of some ranges; see `engine.base.PinnedTables.weigh`."""
+        """Return the row count and approximate bytes of a table in a scope."""
         pinned = self._tables[table]
         n_rows = sum(1 for _ in pinned.rows_in(scope))
         return n_rows, n_rows * VALUE_BYTES * len(pinned.schema.columns)
@@ -48,7 +42,7 @@ class KvPin:
     def read(
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> KvPinnedRead:
-        """Begin a read; see `engine.base.PinnedTables.read`."""
+        """Start a read of a key range, split into `n_strips` sub-ranges."""
         table = self._tables.get(shape.table)
         if table is None:
             raise StatementError(f"table {shape.table} is not pinned")
@@ -58,22 +52,12 @@ class KvPin:
         return KvPinnedRead(table, plan, operation, n_strips)
 
     def close(self) -> None:
-        """Let go of the rows; see `engine.base.PinnedTables.close`."""
+        """Release the rows."""
         self._tables = {}
 
 
 class KvPinnedRead:
-    """One read of a pinned table; see `engine.base.PinnedRead`.
-
-    Parameters
-    ----------
-    table : KvTable
-        That nobody changes.
-    plan : Plan
-    operation : Operation
-        Its scope is one range.
-    n_strips : int
-    """
+    """A read of one key range of a pinned table; implements `engine.base.PinnedRead`."""
 
     def __init__(self, table: KvTable, plan: Plan, operation: Operation, n_strips: int) -> None:
         self._table = table
@@ -85,11 +69,11 @@ class KvPinnedRead:
 
     @property
     def n_bytes(self) -> int:
-        """What it keeps in memory; see `engine.base.PinnedRead.n_bytes`."""
+        """Approximate size of the buffered result."""
         return 0 if self._strips is None else sum(VALUE_BYTES * len(rows) for rows in self._strips)
 
     def look(self) -> bool:
-        """Look at all rows at once; see `engine.base.PinnedRead.look`."""
+        """Scan the whole range in one call and group the result rows by sub-range."""
         if self._strips is None:
             found = self._table.read_with_positions(self._plan, self._operation)
             self._strips = [[] for _ in range(self._n_strips)]
@@ -102,7 +86,7 @@ class KvPinnedRead:
         return True
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Give one strip, or some of it; see `engine.base.PinnedRead.give`."""
+        """Return the page that starts at row `offset` of sub-range `strip`; it ends within that sub-range."""
         if self._fault is not None:
             return self._fault
         assert self._strips is not None

@@ -1,4 +1,4 @@
-"""Where `KvEngine` keeps row values: in a dictionary, or in an external `RowStore`.
+"""Where `KvEngine` keeps row values: in process memory, or in an external `RowStore`.
 
 Each version of a row is stored once under a new id and deleted when the last table or pin drops it. A store
 therefore cannot return a stale version, and pins and shadow engines share rows without copying them.
@@ -52,9 +52,9 @@ class Row:
 
 
 class Heap:
-    """Keeps rows in this process. A table's index holds the references that `keep` returns.
+    """Keeps rows in this process. A table's index holds the references that `store` returns.
 
-    A reference has the row's ``position``; here it is the row itself.
+    A reference exposes the row's ring ``position``; in this class it is the row itself.
     """
 
     def keep(self, row: Row) -> Any:
@@ -66,7 +66,7 @@ class Heap:
         return iter(references)
 
     def flush(self) -> None:
-        """Complete buffered changes."""
+        """Apply buffered writes and deletions, if any."""
 
 
 @dataclass(slots=True, eq=False)
@@ -95,7 +95,7 @@ class ExternalHeap(Heap):
         self._release = self._released.append
 
     def keep(self, row: Row) -> _Reference:
-        """Buffer a row; see `Heap.keep`."""
+        """Buffer a row for the next `flush` and return its reference."""
         if len(self._unwritten) >= _BATCH_ROWS:
             self.flush()
         row_id, data = next(self._ids), msgspec.msgpack.encode(row.values)
@@ -121,7 +121,7 @@ class ExternalHeap(Heap):
                 yield Row(msgspec.msgpack.decode(data), each.key, each.position)
 
     def flush(self) -> None:
-        """Delete released rows first, to make room for the buffered ones."""
+        """Delete released rows, then write the buffered ones; this order frees space first."""
         while self._released:
             batch = [self._released.pop() for _ in range(min(len(self._released), _BATCH_ROWS))]
             self.n_bytes -= sum(size for _, size in batch)

@@ -1,9 +1,7 @@
-"""One table as a dictionary from key to row, and what one operation does to it.
+"""A table of the reference engine: a dict from key to row, on which operations execute one at a time.
 
-Rules of the file: an operation is executed to its end before the next one
-begins. A row on which the predicate, an assignment or a constraint fails keeps
-all its values and is counted as rejected; of several failures of a row the
-smallest cause counts, of several rows the smallest key is told.
+If the predicate, an assignment or a constraint fails on a row, a write leaves that row unchanged and counts
+it as rejected, and a read fails. The failure reported is that of the smallest key, with its smallest `Cause`.
 """
 
 from __future__ import annotations
@@ -36,22 +34,14 @@ from crescando.types import KeyRange, Scope
 
 @dataclass(frozen=True, slots=True)
 class ReadError:
-    """The failed row of a read that is told."""
+    """The row error that fails a read."""
 
     key: Key
     cause: Cause
 
 
 class Tally:
-    """What one write did, arc by arc.
-
-    Parameters
-    ----------
-    arcs : sequence of KeyRange
-    schema : TableSchema
-    outputs : sequence of Returned
-        What the write returns.
-    """
+    """Accumulates the counts, rejections, changes and RETURNING `outputs` of one write, per key range."""
 
     def __init__(self, arcs: Sequence[KeyRange], schema: TableSchema, outputs: Sequence[Returned]) -> None:
         self._arcs = arcs
@@ -66,7 +56,7 @@ class Tally:
 
     @property
     def n_affected(self) -> int:
-        """How many rows were written."""
+        """The number of rows written."""
         return sum(self._affected)
 
     def add(
@@ -77,7 +67,7 @@ class Tally:
         before: list[Any] | None = None,
         after: list[Any] | None = None,
     ) -> None:
-        """Count a row as written, with its images, or as rejected for a cause."""
+        """Record a written row with its old and new values, or a rejected row if `cause` is set."""
         if cause is None:
             self._affected[arc] += 1
             self._changes.append((arc, before, after))
@@ -103,7 +93,7 @@ class Tally:
         return Captured(schema.id, schema.version, position, events)
 
     def counts(self) -> tuple[Count, ...]:
-        """Give the counts of every arc."""
+        """Return one `Count` per key range."""
         return tuple(map(self._count, range(len(self._arcs))))
 
     def _count(self, arc: int) -> Count:
@@ -128,31 +118,21 @@ class Tally:
 
 
 class KvTable:
-    """The rows of one table that lie in some arcs.
+    """The rows of one table in the key ranges that an engine owns.
 
-    Parameters
-    ----------
-    schema : TableSchema
-        With catalog ids.
-    arcs : sequence of KeyRange
-        Disjoint and ascending.
-
-    Attributes
-    ----------
-    reserved : set of Key
-        Keys that no insert or upsert may bring, as `identity` gives them.
+    ``reserved`` holds the keys of sealed loads, in `hashable_key` form; other writes cannot insert them.
     """
 
     def __init__(self, schema: TableSchema, arcs: Sequence[KeyRange], heap: Heap | None = None) -> None:
         self._heap = heap or Heap()
         self.reserved: set[Key] = set()
         self._rows: dict[Key, Any] = {}
-        """References into the heap, by key identity."""
+        """References into the heap, by `hashable_key`."""
         self._take(schema)
         self.set_arcs(arcs)
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """Take other arcs, and drop the rows that lie in none."""
+        """Set the owned key ranges and drop the rows outside them."""
         self._arcs = arcs
         self._lows = [arc.low for arc in arcs]
         gone = [identity for identity, row in self._rows.items() if self._arc_of(row.position) < 0]
@@ -160,13 +140,7 @@ class KvTable:
             del self._rows[identity]
 
     def add(self, rows: Sequence[Row]) -> None:
-        """Add rows that another process's engine held.
-
-        Raises
-        ------
-        InvariantError
-            If one lies outside the arcs; none is added then.
-        """
+        """Add transferred or loaded rows; raise `InvariantError` first if any is outside the key ranges."""
         if any(self._arc_of(row.position) < 0 for row in rows):
             raise InvariantError(f"rows of table {self.schema.name!r} are outside the expected key ranges")
         for row in rows:
@@ -181,7 +155,7 @@ class KvTable:
         return self._heap.fetch(list(self._rows.values()))
 
     def adopt(self, other: KvTable, arcs: Sequence[KeyRange]) -> None:
-        """Take over the rows of another table, which lie in others of the arcs."""
+        """Take over the rows of a shadow table; `ranges` are the key ranges of both."""
         self._rows.update(other._rows)
         self.set_arcs(arcs)
 
@@ -197,7 +171,7 @@ class KvTable:
         self._partition = schema.column_names.index(schema.partition_key) if schema.partition_key else None
 
     def alter(self, schema: TableSchema) -> None:
-        """Take the table's next schema: new columns are NULL, missing ones are forgotten."""
+        """Apply a new schema by rewriting every row; added columns are NULL."""
         before = self._places
         self._take(schema)
         sources = [before.get(column.id) for column in schema.columns]
@@ -205,23 +179,20 @@ class KvTable:
             self._store(row, [None if place is None else row.values[place] for place in sources])
 
     def rows_in(self, scope: Scope) -> Iterator[Row]:
-        """Give the rows that lie in some ring ranges."""
+        """Return the rows in a scope."""
         return self._heap.fetch([row for row in self._rows.values() if lies_in(row.position, scope)])
 
     def still(self) -> KvTable:
-        """Give the table as it is now, whatever becomes of this one; values are kept by both."""
+        """Return a snapshot that copies the index and shares the immutable rows."""
         still = KvTable(self.schema, self._arcs, self._heap)
         still._rows = dict(self._rows)
         return still
 
     def read(self, plan: Plan, operation: Operation) -> list[list[Any]] | ReadError:
-        """Give the outputs of every row that a read matches in its scope.
+        """Return the output values of each matching row in the read's scope, after any limit.
 
-        Returns
-        -------
-        list of list, or ReadError
-            Values of the projections; or of the grouping terms and the aggregates'
-            arguments (None for count(*)). Row by row, the first ones if there is a limit.
+        For a grouped read, these are the grouping keys and then the aggregates' arguments (None for
+        count(*)).
         """
         found = self.read_with_positions(plan, operation)
         if isinstance(found, ReadError):
@@ -232,7 +203,7 @@ class KvTable:
     def read_with_positions(
         self, plan: Plan, operation: Operation
     ) -> list[tuple[int, list[Any]]] | ReadError:
-        """Give ring position and outputs of every row, whatever the limit; as `read`."""
+        """Like `read`, but pair each row with its ring position and ignore the limit."""
         shape = plan.shape
         terms = [aggregate.term for aggregate in shape.aggregates]
         terms = [*shape.group_by, *terms] if shape.is_grouped else [p.term for p in shape.projections]
@@ -259,7 +230,7 @@ class KvTable:
         return ReadError(reported(self.schema, key), cause)
 
     def write(self, plan: Plan, operation: Operation) -> Tally:
-        """Execute a write on every row, whatever its scope."""
+        """Execute a write on all owned key ranges, regardless of the operation's scope."""
         tally = Tally(self._arcs, self.schema, plan.shape.returning)
         if plan.gives_rows:
             self._bring(operation, tally)
@@ -274,7 +245,7 @@ class KvTable:
         return tally
 
     def _matching(self, plan: Plan, operation: Operation) -> list[tuple[Row, Any]]:
-        """Give the rows on which the predicate is TRUE or an ERROR, with its value."""
+        """Return each row on which the predicate is TRUE or an error, with True or the `Cause`."""
         where = plan.shape.where
         if where is None:
             return [(row, True) for row in self._scan()]
@@ -285,13 +256,13 @@ class KvTable:
     def key_at(self, key: Key, position: int) -> Key:
         """Return the key under which a row with this primary key is stored.
 
-        It includes a position from a partitioner plug-in. If that put one key in two arcs, the outcome of
-        a write would otherwise depend on which arcs a replica holds.
+        It includes any position from a partitioner plug-in. Otherwise, if a faulty plug-in placed one key in
+        two ranges, the outcome of a write would depend on which ranges a replica holds.
         """
         return (*key, position) if key and self._by_position else key
 
     def _candidates(self, plan: Plan, operation: Operation) -> Iterator[Row]:
-        """Give the rows that the predicate can match: the one with the key it asks for, or all."""
+        """Yield the row that a primary key lookup finds, or all rows if no lookup is possible."""
         wanted = self._wanted_key(plan)
         scope, parameters = operation.scope, operation.parameters
         is_point = plan.shape.kind is Kind.READ and len(scope) == 1 and scope[0].low == scope[0].high
@@ -307,7 +278,7 @@ class KvTable:
             yield row
 
     def _wanted_key(self, plan: Plan) -> tuple[Parameter, ...] | None:
-        """Give the constants that the whole primary key must equal, if the predicate says so."""
+        """Return the parameters that the predicate equates with the whole primary key, or None."""
         if not self._key_ids or not plan.accesses or not plan.accesses[0].is_point:
             return None
         wanted = {
@@ -354,7 +325,7 @@ class KvTable:
             key = self.key_at(key, position) or (operation.position, first + ordinal)
             cause = self._fault_of(values, given)
             if lacks_value and operation.shape.kind is Kind.INSERT:
-                # The only cause above this one is a NaN key's.
+                # The smallest cause wins, so NULL_VALUE overrides NAN_KEY.
                 cause = Cause.NULL_VALUE if cause is None else min(cause, Cause.NULL_VALUE)
             known = self.get(key)
             if cause is None and known is None:
@@ -369,17 +340,17 @@ class KvTable:
             tally.add(arc, key, cause, None if known is None else known.values, values)
 
     def _fault_of(self, values: list[Any], given: Iterable[int]) -> Cause | None:
-        """Say why no state of the table could accept a row, if so."""
+        """Return why the supplied values are invalid regardless of the table's contents, or None."""
         fitted = ((self.schema.columns[self._places[i]], values[self._places[i]]) for i in given)
         causes = [fit(column, value, column.type) for column, value in fitted]
         if self._partition is not None and is_nan(values[self._partition]):
             causes.append(Cause.NAN_KEY)
         return smallest_cause(causes)
 
-    # One row of a load.
+    # Single-row methods, which bulk loads also use.
 
     def get(self, key: Key) -> Row | None:
-        """Give the row with a key."""
+        """Return the row with this key, or None."""
         found = self._rows.get(identity(key))
         return None if found is None else next(self._heap.fetch((found,)))
 
@@ -389,38 +360,38 @@ class KvTable:
         return self._store(row, _replaced(row.values, places))
 
     def remove(self, key: Key) -> None:
-        """Let the row with a key go."""
+        """Delete the row with this key."""
         del self._rows[identity(key)]
 
     def clear(self) -> list[int]:
-        """Let all rows go; gives where each of them lay."""
+        """Delete all rows and return their ring positions."""
         gone = [row.position for row in self._rows.values()]
         self._rows.clear()
         return gone
 
     def values_of(self, given: Mapping[int, Any]) -> list[Any]:
-        """Give a row's values in the schema's order; those that are not given are NULL."""
+        """Return the values in schema order, with NULL for columns that are not supplied."""
         return [given.get(column.id) for column in self.schema.columns]
 
     def fault_of_given(self, given: Mapping[int, Any]) -> Cause | None:
-        """Say why no state of the table could accept some values, if so."""
+        """Return why the supplied values are invalid regardless of the table's contents, or None."""
         return self._fault_of(self.values_of(given), given)
 
     def fault_of_birth(self, given: Iterable[int], key: Key) -> Cause | None:
-        """Say why no row can be born with a key and the given columns alone, if so."""
+        """Return why a new row cannot be inserted (a missing NOT NULL column or a reserved key), or None."""
         there = set(given)
         if any(not column.nullable and column.id not in there for column in self.schema.columns):
             return Cause.NULL_VALUE
         return Cause.RESERVED_KEY if identity(key) in self.reserved else None
 
     def _arc_of(self, position: int) -> int:
-        """Give the index of the arc that a position lies in, or -1."""
+        """Return the index of the key range that contains a ring position, or -1."""
         arc = bisect_right(self._lows, position) - 1
         return arc if arc >= 0 and position <= self._arcs[arc].high else -1
 
 
 def _replaced(values: list[Any], new: Iterable[tuple[int, Any]]) -> list[Any]:
-    """Give the values of a row with others in some places."""
+    """Return a copy of `values` with the (index, value) pairs of `new` applied."""
     replaced = list(values)
     for place, value in new:
         replaced[place] = value
@@ -428,10 +399,10 @@ def _replaced(values: list[Any], new: Iterable[tuple[int, Any]]) -> list[Any]:
 
 
 def _first(shape: Shape, operation: Operation, rows: list[list[Any]]) -> list[list[Any]]:
-    """Give the first rows, by the stated order and then by all outputs."""
+    """Return the first LIMIT rows in ORDER BY order, with ties broken by all outputs."""
     assert shape.limit is not None
     ordered = sorted(rows, key=lambda row: rank(tuple(row)))
-    # Sorting is stable, so that the most significant key comes last.
+    # The sort is stable, so the most significant key is applied last.
     for sort in reversed(shape.order):
         output = sort.output
         ordered.sort(key=lambda row: rank((row[output],)), reverse=sort.is_descending)
@@ -439,20 +410,20 @@ def _first(shape: Shape, operation: Operation, rows: list[list[Any]]) -> list[li
 
 
 def reported(schema: TableSchema, key: Key) -> Key:
-    """Return a key as errors report it, without the position that `KvTable.key_at` may have added."""
+    """Return a key as errors report it, without the position that `KvTable.storage_key` may have added."""
     return key[: len(schema.primary_key) or None]
 
 
 def lies_in(position: int, scope: Scope) -> bool:
-    """Say whether a ring position lies in one of some ranges."""
+    """Return whether a ring position lies in a scope."""
     return any(low <= position <= high for low, high in scope)
 
 
 def rank(key: Key) -> tuple[Any, ...]:
-    """Give what keys are ordered by: NULL below everything, NaN above."""
+    """Return a value that orders keys with NULL first and NaN last."""
     return tuple((0,) if v is None else (2,) if is_nan(v) else (1, v) for v in key)
 
 
 def identity(key: Key) -> Key:
-    """Give something hashable that is equal exactly where keys are."""
+    """Return a canonical form of a key, in which all NaNs are equal."""
     return tuple(map(canonical, key))

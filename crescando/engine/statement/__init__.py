@@ -1,7 +1,7 @@
-"""What an engine is asked to execute, and on which key ranges.
+"""The input of an engine: statements, operations and load steps, and the key ranges they touch.
 
 Entry point: `shape.Shape`.
-Reading order: shape, functions, operations, partition, ranges, load_steps.
+Reading order: shape, functions, operations, partition, ranges, owned_ranges, load_steps.
 """
 
 from crescando._moved import old_names

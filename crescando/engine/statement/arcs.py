@@ -1,4 +1,7 @@
-"""The ring arcs of an engine: where positions lie in them, and what a scope covers of them."""
+"""Locate ring positions and scopes within the key ranges that an engine owns.
+
+A key range is a closed interval of 64-bit ring positions. A scope is an ascending tuple of key ranges.
+"""
 
 from __future__ import annotations
 
@@ -15,17 +18,11 @@ from crescando.types import RING_MAX, KeyRange, Scope
 U64 = NDArray[np.uint64]
 
 NONE, WHOLE, PART = 0, 1, 2
-"""How much of an arc a scope covers."""
+"""Results of `coverage`."""
 
 
 def checked_arcs(arcs: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
-    """Give arcs as they were stated.
-
-    Raises
-    ------
-    InvariantError
-        If they are not disjoint, ascending and within the ring.
-    """
+    """Return the ranges as a tuple; raise `InvariantError` unless they are valid, disjoint and ascending."""
     stated = tuple(KeyRange(*arc) for arc in arcs)
     for low, high in stated:
         if not 0 <= low <= high <= RING_MAX:
@@ -37,7 +34,7 @@ def checked_arcs(arcs: Iterable[KeyRange]) -> tuple[KeyRange, ...]:
 
 
 def arc_of(position: U64, arcs: Sequence[KeyRange]) -> I64:
-    """Give the index of the arc each position lies in, or -1."""
+    """Return the index of the range that contains each position, or -1."""
     if not arcs:
         return np.full(len(position), -1)
     lows = np.array([arc.low for arc in arcs], np.uint64)
@@ -48,7 +45,7 @@ def arc_of(position: U64, arcs: Sequence[KeyRange]) -> I64:
 
 
 def lie_in(position: U64, scope: Scope) -> Mask:
-    """Say which positions lie in a scope; shape (n,)."""
+    """Return a mask of the positions that lie in a scope."""
     inside = np.zeros(len(position), np.bool_)
     for low, high in scope:
         inside |= (position >= np.uint64(low)) & (position <= np.uint64(high))
@@ -56,14 +53,14 @@ def lie_in(position: U64, scope: Scope) -> Mask:
 
 
 def cover_arc(scope: Scope, arc: KeyRange) -> int:
-    """Say whether a scope covers an arc not at all, wholly or in part."""
+    """Return how much of a key range a scope covers: `NONE`, `PART` or `WHOLE`."""
     low = arc.low
     touched = False
     for start, stop in scope:
         if stop < arc.low or start > arc.high:
             continue
         touched = True
-        # Ascending ranges cover the arc wholly if no position is left between them.
+        # `low` is the first position not yet covered; it stops at any gap, since the scope ascends.
         if start <= low:
             low = max(low, stop + 1)
     if low > arc.high:
@@ -72,13 +69,7 @@ def cover_arc(scope: Scope, arc: KeyRange) -> int:
 
 
 def check_held(scope: Scope, arcs: Sequence[KeyRange]) -> None:
-    """Check that every position of a scope lies in some arc.
-
-    Raises
-    ------
-    InvariantError
-        If one does not.
-    """
+    """Raise `InvariantError` unless `ranges` cover the whole scope."""
     for key_range in scope:
         if cover_arc(tuple(arcs), key_range) != WHOLE:
             raise InvariantError(f"{key_range} is outside the key ranges of this engine")

@@ -1,11 +1,7 @@
-"""The allow-list: every operator and function a term may apply, and its typing.
+"""The allow-list of operators and functions, with their typing rules, and the causes of row errors.
 
-Rules of the file: one table, shared by the binder (which builds trees), the
-validator (which distrusts them) and the evaluator (which runs them); an
-operator that is not here does not exist. Nothing here touches data. The
-failures that an operator can have on a row are named here too, since their
-codes are part of an operation's outcome: when several meet in one row the
-smallest code wins, so that the order of evaluation never shows.
+The binder, the validator and the evaluator share this table, and reject any operator that is not in it.
+Evaluation itself is in `engine.expressions` and `engine.scalar`.
 """
 
 from __future__ import annotations
@@ -19,7 +15,10 @@ from crescando.schema import DIGITS_MAX, DataType
 
 
 class Cause(IntEnum):
-    """Why a row failed. The order is the precedence: the smallest cause is told."""
+    """Why an operation failed on a row.
+
+    If several apply, the smallest is reported, so the result does not depend on evaluation order.
+    """
 
     DIVISION_BY_ZERO = 1
     OVERFLOW = 2
@@ -33,7 +32,7 @@ class Cause(IntEnum):
 
     @property
     def text(self) -> str:
-        """What a user reads."""
+        """The description shown to users."""
         return _CAUSE_TEXTS[self]
 
 
@@ -50,27 +49,29 @@ _CAUSE_TEXTS = {
 }
 
 DATE_MIN, DATE_MAX = -719_162, 2_932_896
-"""0001-01-01 and 9999-12-31 in days: what Python's calendar can show."""
+"""0001-01-01 and 9999-12-31 in days since 1970: the range of Python's `date`."""
 
 TIMESTAMP_MIN, TIMESTAMP_MAX = -62_135_596_800_000_000, 253_402_300_799_999_999
-"""The first and the last microsecond of the same years."""
+"""The same range in microseconds."""
 
 TEXT_MAX = 1 << 20
-"""No expression makes a text of more code points; a column joined to itself by every
-update would double until memory ends. The value is a guess."""
+"""Maximum code points in a computed string; the value is a guess.
+
+Without a limit, repeatedly concatenating a column with itself would exhaust memory.
+"""
 
 ARGUMENTS_MAX = 20_000
-"""An upper bound for operators of any number of arguments; see `engine.validate`."""
+"""Maximum arguments of a variadic operator; see also `validate.NODES_MAX`."""
 
 TIMESTAMPS = (DataType.TIMESTAMP, DataType.TIMESTAMP_NTZ)
 TEMPORAL = (DataType.DATE, *TIMESTAMPS)
 
 _TIME_UNITS = ("hour", "minute", "second")
 TRUNC_UNITS = ("year", "quarter", "month", "week", "day", *_TIME_UNITS)
-"""Each is an operator ``trunc_<unit>``."""
+"""Each unit has an operator ``trunc_<unit>``."""
 
 EXTRACT_FIELDS = (*TRUNC_UNITS, "dow", "isodow", "doy", "isoyear", "epoch")
-"""Each is an operator ``extract_<field>``."""
+"""Each field has an operator ``extract_<field>``."""
 
 Types = Sequence[DataType]
 
@@ -81,14 +82,12 @@ class Operator:
 
     Attributes
     ----------
-    name : str
     arity : tuple of int
-        Least and most number of arguments.
+        Minimum and maximum number of arguments.
     typing : callable
-        Gives the result's type from the arguments' types, or raises
-        `TypeMismatchError`.
-    wanted : tuple of DataType or None
-        By position, the types that untyped constants take; None or missing for no preference.
+        Returns the result type for the operator's name and argument types, or raises `TypeMismatchError`.
+    constant_types : tuple of DataType or None
+        The type that an untyped constant takes in each position; None or absent for no preference.
     """
 
     name: str
@@ -98,17 +97,15 @@ class Operator:
 
 
 def is_comparable(left: DataType, right: DataType) -> bool:
-    """Say whether values of the two types can be compared: equal kinds, any two numbers."""
+    """Return whether two types can be compared: they are equal, or both numeric."""
     return left is right or (left.is_number and right.is_number)
 
 
 def is_assignable(column: DataType, term: DataType) -> bool:
-    """Say whether a column takes a term's values without an explicit cast.
+    """Return whether a value of type `term` can be assigned to a column without a cast.
 
-    Numbers go into a wider or narrower type of their kind (checked per row),
-    integers into decimals, and exact numbers into floats. What would lose
-    digits after the point (floats and decimals into integers, floats and longer
-    decimals into decimals) goes by cast only.
+    Numbers convert within their family (range-checked per row), integers to decimals, and exact numbers to
+    floats. A conversion that could drop fractional digits needs a cast.
     """
     if column is term:
         return True
@@ -120,7 +117,7 @@ def is_assignable(column: DataType, term: DataType) -> bool:
 
 
 def can_cast(source: DataType, target: DataType) -> bool:
-    """Say whether ``cast`` converts between the two types."""
+    """Return whether ``cast`` supports this conversion."""
     if source is target or (source.is_number and target.is_number):
         return True
     if source is DataType.STRING:
@@ -133,7 +130,7 @@ def can_cast(source: DataType, target: DataType) -> bool:
 
 
 def common_type(types: Types) -> DataType | None:
-    """Give the one type that branches of CASE or COALESCE share, if there is one."""
+    """Return the type that the branches of CASE or COALESCE convert to, or None if there is none."""
     first = types[0]
     if all(kind is first for kind in types):
         return first
@@ -143,7 +140,7 @@ def common_type(types: Types) -> DataType | None:
 
 
 def _widest(types: Types) -> DataType:
-    """Give the type that holds numbers of several types: exact as long as none is a float."""
+    """Return the common type of several numeric types; it is exact unless one is a float."""
     if any(kind.is_float for kind in types):
         return DataType.FLOAT64
     if all(kind.is_integer for kind in types):
@@ -198,7 +195,7 @@ def _product(op: str, types: Types) -> DataType:
 
 def _division(op: str, types: Types) -> DataType:
     found = _arithmetic(op, types)
-    # The quotient of decimals has no scale of its own.
+    # A quotient of decimals has no natural scale.
     return DataType.FLOAT64 if found.is_decimal else found
 
 
@@ -231,7 +228,7 @@ def _round(op: str, types: Types) -> DataType:
 
 
 def _exactly(result: DataType, *wanted: DataType | None) -> Callable[[str, Types], DataType]:
-    """Type a function of fixed argument types; None stands for any integer."""
+    """Return the typing rule for fixed argument types; None accepts any integer type."""
 
     def typing(op: str, types: Types) -> DataType:
         for kind, want in zip(types, wanted, strict=False):
@@ -285,7 +282,7 @@ def _case(op: str, types: Types) -> DataType:
 
 
 def _calendar(result: DataType | None, *accepted: DataType) -> Callable[[str, Types], DataType]:
-    """Type a function of one date or timestamp; None gives the argument's own type."""
+    """Return the typing rule for a function of one date or timestamp; a `result` of None keeps its type."""
 
     def typing(op: str, types: Types) -> DataType:
         if types[0] not in accepted:
@@ -300,7 +297,7 @@ def _sign(op: str, types: Types) -> DataType:
 
 
 def _shift(*accepted: DataType) -> Callable[[str, Types], DataType]:
-    """Type a function that moves a date or timestamp by a whole number of units."""
+    """Return the typing rule for adding an integer number of units to a date or timestamp."""
 
     def typing(op: str, types: Types) -> DataType:
         if types[0] not in accepted or not types[1].is_integer:
@@ -385,30 +382,17 @@ def _table() -> dict[str, Operator]:
 
 
 OPERATORS: dict[str, Operator] = _table()
-"""The allow-list by name, without ``cast``, whose result type is its target."""
+"""The allow-list by name. ``cast`` is not in it, because its result type is an input."""
 
 AGGREGATES = frozenset({"count", "sum", "min", "max", "avg", "count_distinct"})
-"""The aggregate functions of a read."""
 
 CAST = "cast"
 
 
 def result_type(op: str, arg_types: Types, target: DataType | None = None) -> DataType:
-    """Give the type of an operator's result.
+    """Return an operator's result type; raise `TypeMismatchError` if it is unknown or misapplied.
 
-    Parameters
-    ----------
-    op : str
-        A name of the allow-list.
-    arg_types : sequence of DataType
-        The arguments' types; for ``in`` the second is that of the list's values.
-    target : DataType, optional
-        What ``cast`` converts to (it is `Apply.type`); ignored otherwise.
-
-    Raises
-    ------
-    TypeMismatchError
-        If there is no such operator, or it does not take these arguments.
+    For ``in``, the second argument type is that of the list's elements. `target` is used only by ``cast``.
     """
     if op == CAST:
         if len(arg_types) != 1 or target is None:
@@ -433,12 +417,9 @@ def result_type(op: str, arg_types: Types, target: DataType | None = None) -> Da
 
 
 def aggregate_type(function: str, term: DataType | None) -> DataType:
-    """Give the type of an aggregate's result; `term` is None for count(*).
+    """Return an aggregate's result type; raise `TypeMismatchError` if it is unknown or misapplied.
 
-    Raises
-    ------
-    TypeMismatchError
-        If there is no such aggregate, or it does not take this type.
+    `term` is the argument type, or None for count(*).
     """
     if function not in AGGREGATES:
         raise TypeMismatchError(f"unknown aggregate {function!r}")

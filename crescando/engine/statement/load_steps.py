@@ -1,17 +1,17 @@
-"""The steps of an atomic load: rows are staged out of sight, and shown at one place of the order, or never.
+"""The steps of an atomic bulk load, whose rows are staged and then become visible at one log position.
 
-Rules of the file: every step is an ordered operation and executed at its place; what it does
-depends on the rows and the step alone, so that all owners of a range do the same. What is staged
-is *hidden*: no read, no write and no digest of visible rows meets it. A load is
+1. `Begin` opens the load.
+2. `Stage` adds chunks, from any number of partitions and attempts, in any order. A *partition* is one
+   writer's share of the input, and an *attempt* is one try at writing it.
+3. `Commit` names the winning attempts and applies their rows. An insert that must fail on a duplicate key
+   uses `Seal` and then `Publish` instead. Until then, `Abort` discards the load.
 
-- begun, once (`Begin`);
-- staged in chunks (`Stage`), by any number of partitions and attempts, in any interleaving;
-- committed (`Commit`), which names the attempts that won; or, if clashes with visible keys are a
-  fault, sealed (`Seal`) and then published (`Publish`);
-- or aborted (`Abort`), at any time before.
+Invariants:
 
-`Stage` must reach the engines that hold an arc which a row lies in, all other steps every engine that holds
-an arc of the ring: each keeps the *records* of all loads, which travel with ranges.
+- A step's effect depends only on the step and the state at its log position, so all replicas agree.
+- Staged rows are invisible to reads, writes and table digests.
+- `Stage` must reach every engine that owns one of its rows. Other steps must reach every engine that owns a
+  key range, because each keeps the `LoadRecords` of all loads and transfers them with its ranges.
 """
 
 from __future__ import annotations
@@ -24,56 +24,57 @@ from crescando.engine.statement.shape import Column
 from crescando.types import ProcessId, Scope
 
 NO_EPOCH = -1
-"""The epoch of a job that has none; below all others."""
+"""The epoch of a job without epochs; lower than all others."""
 
 PARTITION_MAX = (1 << 20) - 1
 
 ATTEMPT_MAX = (1 << 42) - 1
-"""So many that two writers that draw theirs blindly do not draw the same one."""
+"""Large enough that randomly chosen attempt numbers do not collide in practice."""
 
 NUMBER_MAX = (1 << 31) - 1
-"""Of chunks, and of the rows of a chunk."""
+"""Maximum chunk number, and maximum row index within a chunk."""
 
 NAME_MAX = 256
-"""Characters of a load's id, and of a job's name."""
+"""Maximum length of a load id or job name."""
 
 JOBS_MAX = 1_024
-"""Committed jobs that are remembered; the one whose last commit is the oldest is forgotten first.
+"""Committed jobs that an engine remembers; the least recently committed is evicted first.
 
-No more than a cluster's configuration remembers, which tells repeats from new loads."""
+Must not exceed the number that the cluster's Config remembers to detect repeated loads.
+"""
 
 LOADS_MAX = 4_096
-"""Loads that may be open at a time."""
+"""Maximum number of open loads."""
 
 
 class LoadWrite(Enum):
-    """What becomes of the staged rows when they are shown.
+    """How a commit applies the staged rows.
 
-    In each case the outcome is that of executing the rows one by one at the commit's position, in the
-    order of their partitions, their chunks, and their places in these.
+    The result equals applying them one at a time at the commit's log position, in partition, chunk and row
+    order.
     """
 
     INSERT = "insert"
-    """New rows, by the load's rule."""
+    """Insert rows; `LoadRule` resolves duplicate keys."""
     UPSERT = "upsert"
-    """New rows; those that are there take the given columns."""
+    """Insert new rows, and update the supplied columns of existing ones."""
     UPDATE = "update"
-    """Rows that are there take the given columns."""
+    """Update the supplied columns of existing rows."""
     DELETE = "delete"
-    """Rows that are there go; only keys are given."""
+    """Delete rows; only key columns are supplied."""
     OVERWRITE = "overwrite"
-    """All visible rows of the table go, and these come; of a key that comes twice the last one stays."""
+    """Replace all rows of the table. Of rows with the same key, the last is kept."""
 
 
 class LoadRule(Enum):
-    """What an inserted row does whose key is there, be it visible or staged before it."""
+    """How an insert treats a row whose key already exists in the table or earlier in the load."""
 
     FAIL = "fail"
-    """It is told by the seal, and not shown."""
+    """Discard the new row and report the conflict at the seal."""
     KEEP = "keep"
-    """It is not shown."""
+    """Keep the existing row."""
     REPLACE = "replace"
-    """It takes the other one's place; columns that are not given are NULL."""
+    """Replace the existing row; columns that are not supplied become NULL."""
 
 
 class Begin(msgspec.Struct, frozen=True, array_like=True, tag="load-begin"):
@@ -82,18 +83,16 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag="load-begin"):
     Attributes
     ----------
     load : str
-        The id of this one load; never used for another.
-    table : int
-    write : LoadWrite
+        A unique id that is never reused.
     rule : LoadRule
-        Of inserts.
+        Applies only to inserts.
     columns : tuple of int
-        Catalog ids of the columns that every chunk gives.
+        Catalog ids of the columns that every chunk supplies.
     job : str
-        What is loaded, whatever the attempt.
+        Identifies the data across retries, so that it is committed at most once.
     epoch : int
-        Of a job with many: which one. Refused as a repeat if this one or a higher one was committed;
-        `AT_COMMIT` if whoever shows the load says of which job and epoch it is.
+        Numbers the loads of a recurring job. The load is refused as a repeat if this or a higher epoch was
+        committed. `AT_COMMIT` defers the job and epoch to the final step.
     """
 
     load: str
@@ -106,18 +105,10 @@ class Begin(msgspec.Struct, frozen=True, array_like=True, tag="load-begin"):
 
 
 class Stage(msgspec.Struct, frozen=True, array_like=True, tag="load-stage"):
-    """Keep some rows out of sight.
+    """Stage one chunk of an attempt; `columns` are in the order of `Begin.columns`.
 
-    A row on which a constraint fails is refused, alone. A chunk that comes
-    twice is kept once, and told as the first time.
-
-    Attributes
-    ----------
-    load : str
-    partition, attempt, chunk : int
-        Whose rows they are, and which of its chunks.
-    columns : tuple of Column
-        In the order of the load's columns.
+    A row that violates a constraint is rejected on its own. A repeated chunk is stored once and reports the
+    same counts again.
     """
 
     load: str
@@ -128,15 +119,14 @@ class Stage(msgspec.Struct, frozen=True, array_like=True, tag="load-stage"):
 
 
 class Commit(msgspec.Struct, frozen=True, array_like=True, tag="load-commit"):
-    """Show the rows of some attempts, drop all others, and end the load.
+    """Apply the rows of the winning attempts, discard all others and close the load.
 
     Attributes
     ----------
-    load : str
     job, epoch
-        As of the load's `Begin`, so that a repeat is told from an unknown load; or what that left open.
+        As in `Begin`, unless it deferred them. They distinguish a repeated commit from an unknown load.
     winners : tuple of (int, int)
-        Partition and attempt, one for each partition that has rows.
+        The (partition, attempt) of each partition that has rows.
     """
 
     load: str
@@ -146,12 +136,11 @@ class Commit(msgspec.Struct, frozen=True, array_like=True, tag="load-commit"):
 
 
 class Seal(msgspec.Struct, frozen=True, array_like=True, tag="load-seal"):
-    """Reserve the keys that some attempts have staged, drop all others, and tell of clashes.
+    """Reserve the keys of the winning attempts, discard other attempts and report conflicts.
 
-    A row whose key is visible, staged before it, or reserved by another load clashes and is
-    dropped. Of the others no row with their key can come to be until the load ends.
-    A load that is sealed is left as it is, and what it has reserved is told again. Attributes are those of
-    `Commit`.
+    A row is rejected if its key is in the table, earlier in the load, or reserved by another load. Other
+    writes cannot insert a reserved key until the load ends. A repeated seal changes nothing and reports the
+    reserved rows again. The fields are those of `Commit`.
     """
 
     load: str
@@ -161,7 +150,7 @@ class Seal(msgspec.Struct, frozen=True, array_like=True, tag="load-seal"):
 
 
 class Publish(msgspec.Struct, frozen=True, array_like=True, tag="load-publish"):
-    """Show the rows of a sealed load, and end it; attributes are those of `Commit`."""
+    """Apply the rows of a sealed load and close it. The fields are as in `Commit`."""
 
     load: str
     job: str
@@ -169,7 +158,7 @@ class Publish(msgspec.Struct, frozen=True, array_like=True, tag="load-publish"):
 
 
 class Abort(msgspec.Struct, frozen=True, array_like=True, tag="load-abort"):
-    """Drop a load with everything staged; of one that is not open nothing is to be dropped."""
+    """Discard a load and its staged rows; does nothing if the load is not open."""
 
     load: str
 
@@ -178,18 +167,17 @@ LoadWork = Begin | Stage | Commit | Seal | Publish | Abort
 
 
 class LoadStep(msgspec.Struct, frozen=True, gc=False):
-    """One delivered step of a load, ready to execute; stands in a batch among other operations.
+    """A delivered step of a bulk load, executed in log order among other operations.
+
+    A refused step is reported as `Failed`, with kind ``repeat`` if the job's epoch was already committed,
+    ``load`` if the load is in the wrong state, or ``schema`` or ``invalid``. Any other step is reported as a
+    `Written` with one entry per `LoadCount`, which is stored in ``Written.step``.
 
     Attributes
     ----------
     position, sender, number, scope
-        As of `engine.statement.shape.Operation`.
+        As in `Operation`.
     work : Begin, Stage, Commit, Seal, Publish or Abort
-
-    A step that cannot be executed is told as `engine.base.Failed`, whose kind is ``repeat`` if
-    its job's epoch was committed before, ``load`` if the load is not in the right state, ``schema`` or
-    ``invalid`` as with other operations. What any other did is told as the *steps* of one entry
-    of `Written`, each of them a `LoadCount`, for every arc.
     """
 
     position: int
@@ -200,44 +188,35 @@ class LoadStep(msgspec.Struct, frozen=True, gc=False):
 
 
 class LoadCount(IntEnum):
-    """What is told of a load's step, as the `step` of a `Written`: of each the rows affected.
+    """The row counts that a load step reports, used as the `step` values of its `Written`.
 
-    A commit or a publish tells `INSERTED` to `MISSING`, which together are the rows that were
-    staged (of `OVERWRITE` `DELETED` comes in addition); a seal tells `RESERVED`, `CLASHING` and
-    `DUPLICATE`; the others tell one.
+    A commit or publish reports `INSERTED` to `MISSING`, which add up to the staged rows, except that
+    `OVERWRITE` also counts the old rows as `DELETED`. A seal reports `RESERVED`, `CLASHING` and `DUPLICATE`.
+    Other steps report one count.
     """
 
     STAGED = 0
-    """Rows kept out of sight; those refused are told as rejected. Of `Begin`: none."""
+    """Rows staged (0 for `Begin`). Invalid rows are reported as rejected."""
     INSERTED = 1
-    """Rows that are there now; told as rejected are those that a constraint or a reservation forbids."""
+    """New rows. Rows that violate a constraint or a reservation are reported as rejected."""
     REPLACED = 2
     KEPT = 3
-    """Rows that were not shown since there was one."""
+    """Staged rows skipped because their key already existed."""
     UPDATED = 4
     DELETED = 5
     MISSING = 6
-    """Rows of an update or delete that met none."""
+    """Staged rows of an update or delete that matched no row."""
     RESERVED = 7
     CLASHING = 8
-    """Rows whose key is visible, or reserved by another load; they are told as rejected."""
+    """Rows whose key is in the table or reserved by another load; reported as rejected."""
     DUPLICATE = 9
-    """Rows whose key another one of the load has that comes before; they are told as rejected."""
+    """Rows whose key occurs earlier in the same load; reported as rejected."""
     DISCARDED = 10
-    """Of an abort: staged rows that went."""
+    """Staged rows dropped by an abort."""
 
 
 class OpenLoad(msgspec.Struct, frozen=True, array_like=True):
-    """What an engine knows of an open load beside its rows.
-
-    Attributes
-    ----------
-    begin : Begin
-    position : int
-        Where it began.
-    sealed_at : int
-        Where it was sealed; -1 if it is not.
-    """
+    """The record of an open load, with the log positions of its `Begin` and its `Seal` (-1 if unsealed)."""
 
     begin: Begin
     position: int
@@ -245,7 +224,7 @@ class OpenLoad(msgspec.Struct, frozen=True, array_like=True):
 
 
 class CommittedJob(msgspec.Struct, frozen=True, array_like=True):
-    """The highest epoch of a job that was committed, and where."""
+    """The highest committed epoch of a job, and the log position of that commit."""
 
     job: str
     epoch: int
@@ -253,12 +232,12 @@ class CommittedJob(msgspec.Struct, frozen=True, array_like=True):
 
 
 class LoadRecords(msgspec.Struct, frozen=True, array_like=True):
-    """What all engines that hold an arc know alike: open loads in the order of their beginning, and jobs."""
+    """The open loads, oldest first, and committed jobs; identical in all engines that own a key range."""
 
     loads: tuple[OpenLoad, ...] = ()
     jobs: tuple[CommittedJob, ...] = ()
 
     @property
     def is_empty(self) -> bool:
-        """Whether there is nothing to know."""
+        """Whether there are no open loads or committed jobs."""
         return not (self.loads or self.jobs)

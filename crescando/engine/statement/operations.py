@@ -1,7 +1,8 @@
-"""The entries of a batch, and their grouping by shape.
+"""The entries of the batch that an engine executes, and their grouping by shape.
 
 A storage process passes a flat sequence in log order: an `Operation` each, or `Operations` for a long
-run of one sender and shape, which needs no Python object per operation.
+run of one sender and shape, which needs no Python object per operation. The scan engine regroups the
+sequence with `by_shape`.
 """
 
 from __future__ import annotations
@@ -25,22 +26,18 @@ V = TypeVar("V", ProcessId, Scope)
 
 
 class Operations(msgspec.Struct, frozen=True):
-    """Delivered operations of one sender and shape, in order.
+    """Consecutive operations of one sender and shape, stored as columns.
 
-    Only for statements whose parameters are single values: no insert, no
-    upsert, no IN.
+    Used only for statements with scalar parameters, so not for inserts, upserts or IN lists.
 
     Attributes
     ----------
     position, number : ndarray of int64, shape (n,)
-        Positions ascend; see `Operation`.
-    sender : ProcessId
-    shape : Shape
+        Log positions, ascending, and the sender's sequence numbers.
     scope : ndarray of int64, shape (n,)
         Index into `scopes`.
-    scopes : tuple of Scope
     parameters : tuple of Column, each of length n
-        By `Parameter.index`.
+        One column per `Parameter.index`.
     """
 
     position: I64
@@ -60,11 +57,11 @@ class Operations(msgspec.Struct, frozen=True):
         return len(self.position)
 
     def keep(self, kept: Mask) -> Operations:
-        """Give some of them; `kept` has shape (n,)."""
+        """Return the operations selected by a mask."""
         return self._picked(kept, tuple(column.keep(kept) for column in self.parameters))
 
     def cut(self, start: int, stop: int) -> Operations:
-        """Give operations ``start:stop``, as far as that is easy without the texts of others."""
+        """Return operations ``start:stop``, trimming their string dictionaries where that is cheap."""
         columns = tuple(column.slice_apart(start, stop) for column in self.parameters)
         return self._picked(slice(start, stop), columns)
 
@@ -73,12 +70,12 @@ class Operations(msgspec.Struct, frozen=True):
         return Operations(position, number, self.sender, self.shape, scope, self.scopes, columns)
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """Give the parameters of each."""
+        """Return the parameter tuple of each operation."""
         columns = [column.to_list() for column in self.parameters]
         return list(zip(*columns, strict=True)) if columns else [()] * len(self)
 
     def split(self) -> list[Operation]:
-        """Give the same operations one by one."""
+        """Return the operations as individual `Operation` objects."""
         position, number, scope = self.position.tolist(), self.number.tolist(), self.scope.tolist()
         named = zip(position, number, self.rows(), scope, strict=True)
         return [
@@ -108,13 +105,13 @@ class Interleaved(msgspec.Struct, frozen=True):
 
 
 Plain = Operation | Operations
-"""An entry that reads or writes visible rows."""
+"""An entry that reads or writes table rows, as opposed to a load step."""
 
 Entry = Plain | LoadStep | Interleaved
 
 
 def singles(entries: Iterable[Plain | Interleaved]) -> list[Operation]:
-    """Give the operations of a batch one by one."""
+    """Flatten the entries of a batch into individual operations."""
     found: list[Operation] = []
     for entry in entries:
         if isinstance(entry, Operation):
@@ -125,7 +122,7 @@ def singles(entries: Iterable[Plain | Interleaved]) -> list[Operation]:
 
 
 def last_position(entry: Entry) -> int:
-    """Give the position of an entry's last operation."""
+    """Return the log position of an entry's last operation."""
     if isinstance(entry, (Operation, LoadStep)):
         return entry.position
     return int(entry.position[-1]) if isinstance(entry, Operations) else entry.split()[-1].position
@@ -133,20 +130,18 @@ def last_position(entry: Entry) -> int:
 
 @dataclass(slots=True)
 class Members:
-    """Some operations of one shape, in order, as parallel arrays.
+    """The operations of one shape within a batch, in log order, as parallel arrays.
 
     Attributes
     ----------
     order : ndarray of int64, shape (n,)
-        Places in the batch, ascending.
+        Index of each operation in the flattened batch.
     position, number, step : ndarray of int64, shape (n,)
-        See `Operation`.
+        As in `Operation`.
     sender, scope : ndarray of int64, shape (n,)
-        Indices into `senders` and `scopes`.
-    senders : list of ProcessId
-    scopes : list of Scope
-    given : list of Operations, or of lists of tuple
-        The parameters, piece by piece, in order.
+        Indexes into `senders` and `scopes`.
+    parameters : list
+        The parameters in consecutive parts, each an `Operations` or a list of tuples.
     """
 
     order: I64
@@ -163,12 +158,7 @@ class Members:
         return len(self.order)
 
     def keep(self, kept: Mask) -> Members:
-        """Give some of them.
-
-        Parameters
-        ----------
-        kept : ndarray of bool, shape (n,)
-        """
+        """Return the operations selected by a mask."""
         given: list[list[tuple[Any, ...]] | Operations] = []
         start = 0
         for piece in self.given:
@@ -181,7 +171,7 @@ class Members:
         return self._picked(kept, given)
 
     def pick(self, places: I64) -> Members:
-        """Give some of them in another order, without their parameters."""
+        """Return the operations at `indexes`, in that order and without their parameters."""
         return self._picked(places, [])
 
     def _picked(self, places: I64 | Mask, given: list[list[tuple[Any, ...]] | Operations]) -> Members:
@@ -198,19 +188,19 @@ class Members:
         )
 
     def rows(self) -> list[tuple[Any, ...]]:
-        """Give the parameters of each."""
+        """Return the parameter tuple of each operation."""
         return [row for given in self.given for row in _rows(given)]
 
     def sender_of(self, local: int) -> ProcessId:
-        """Give who sent one of them."""
+        """Return the sender of one operation."""
         return self.senders[int(self.sender[local])]
 
     def scope_of(self, local: int) -> Scope:
-        """Give the scope of one of them."""
+        """Return the scope of one operation."""
         return self.scopes[int(self.scope[local])]
 
     def by_sender(self, kept: I64) -> list[tuple[ProcessId, I64]]:
-        """Give some of them, ascending, sender by sender in the order in which senders first speak."""
+        """Group ascending operation indexes by sender, ordering the senders by their first operation."""
         if len(self.senders) == 1:
             return [(self.senders[0], kept)] if len(kept) else []
         senders = self.sender[kept]
@@ -221,7 +211,7 @@ class Members:
 
 
 def by_shape(entries: Sequence[Plain]) -> list[tuple[Shape, Members]]:
-    """Group a batch by the identity of its shapes, in order of first occurrence."""
+    """Group a batch by shape object (identity, not equality), in order of first occurrence."""
     pieces: dict[int, tuple[Shape, list[Members]]] = {}
     start = 0
     for kind, some in groupby(entries, type):
@@ -248,7 +238,7 @@ def _of_run(run: Operations, start: int) -> Members:
 
 
 def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, Members]]:
-    """Group operations by shape; the arrays of all groups are views of one."""
+    """Group operations by shape. The arrays of all groups are views of one allocation."""
     groups: defaultdict[int, list[tuple[int, Operation]]] = defaultdict(list)
     for placed in enumerate(operations, start):
         groups[id(placed[1].shape)].append(placed)
@@ -273,7 +263,7 @@ def _of_singles(operations: list[Operation], start: int) -> list[tuple[Shape, Me
 
 
 def merge(pieces: Sequence[Members]) -> Members:
-    """Put operations of equal shapes into one order."""
+    """Merge groups with equal shapes into batch order."""
     if len(pieces) == 1:
         return pieces[0]
     whole = join(sorted(pieces, key=lambda piece: int(piece.order[0])))
@@ -285,12 +275,12 @@ def merge(pieces: Sequence[Members]) -> Members:
 
 
 def _rows(given: list[tuple[Any, ...]] | Operations) -> list[tuple[Any, ...]]:
-    """Give the parameters of each operation of a piece."""
+    """Return the parameter tuples of one part."""
     return given.rows() if isinstance(given, Operations) else given
 
 
 def join(pieces: Sequence[Members]) -> Members:
-    """Put operations of one shape together, each piece after the ones before it."""
+    """Concatenate groups of one shape, without sorting."""
     if len(pieces) == 1:
         return pieces[0]
     sender, senders = _renumbered([(piece.sender, piece.senders) for piece in pieces])
@@ -309,7 +299,7 @@ def join(pieces: Sequence[Members]) -> Members:
 
 
 def _renumbered(pieces: Sequence[tuple[I64, list[V]]]) -> tuple[I64, list[V]]:
-    """Put indices into several lists end to end, as indices into one list without duplicates."""
+    """Concatenate (indexes, values) pairs into indexes over one list of distinct values."""
     first = pieces[0][1]
     if len(first) == 1 and all(items == first for _, items in pieces):
         return np.concatenate([index for index, _ in pieces]), first

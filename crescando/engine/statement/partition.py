@@ -1,12 +1,14 @@
-"""Partition functions: where on the ring a key lies (RB13 §6.1).
+"""Partition functions, which map a partition key to a 64-bit ring position (RB13 §6.1).
 
-Rules of the file: every function is a pure, vectorised map from key values to
-``uint64`` positions that all processes and clients compute alike, on every
-platform and in every run; so it uses integer arithmetic and correctly rounded
-floating point only, and never Python's ``hash``. *hash* spreads keys evenly;
-*range* keeps their order (it is monotone, not injective) so that ranges of
-keys touch few arcs. Golden vectors in the tests keep both from drifting:
-changing either is a new `version` and moves all data.
+Hash partitioning spreads keys evenly. Range partitioning is monotone (but not injective), so that an interval
+of keys touches few key ranges.
+
+Invariants:
+
+- Every client and process computes the same positions on every platform. The functions therefore use only
+  integer arithmetic and correctly rounded floating point, never Python's ``hash``.
+- Changing a function moves all data and needs a new `PARTITION_VERSION`. Golden vectors in the tests detect
+  accidental changes.
 """
 
 from __future__ import annotations
@@ -43,29 +45,15 @@ U64 = NDArray[np.uint64]
 
 _RING_SIZE = 1 << 64
 _DIGITS = 7
-"""Bytes of a string that a range function looks at, after the common prefix: 257**7 < 2**63."""
+"""String bytes after the common prefix that range partitioning uses: 257**7 < 2**63."""
 
 _GOLDEN = 0x9E37_79B9_7F4A_7C15
 
 
 def ring_positions(schema: TableSchema, column: Column) -> U64:
-    """Give the ring position of each partition key value.
+    """Return the ring position of each value in a partition key column.
 
-    Parameters
-    ----------
-    schema : TableSchema
-    column : Column, shape (n,)
-        Values of the partition key, of its declared type.
-
-    Returns
-    -------
-    ndarray of uint64, shape (n,)
-        NULL, which no stored row has, lies at 0: the owner of 0 rejects it.
-
-    Raises
-    ------
-    SpecError
-        If the schema asks for a function or version that does not exist.
+    NULL maps to 0, whose owners reject the row. Raises `SpecError` for an unknown function version.
     """
     partition = schema.partition
     if partition.version != PARTITION_VERSION:
@@ -82,7 +70,7 @@ def ring_positions(schema: TableSchema, column: Column) -> U64:
 
 
 def carries_positions(schema: TableSchema) -> bool:
-    """Whether clients compute positions, so that they must be sent and stored with the rows."""
+    """Return whether only clients can compute positions, which must then be sent and stored with rows."""
     return not schema.partition_key or isinstance(schema.partition, CustomPartition)
 
 
@@ -94,7 +82,7 @@ def with_positions(schema: TableSchema, columns: tuple[Column, ...], positions: 
 
 
 def row_positions(schema: TableSchema, column_ids: Sequence[int], *received: Sequence[Column]) -> U64:
-    """Return the positions of the rows of inserts or load chunks, end to end. Never runs a plug-in."""
+    """Return the concatenated ring positions of the rows of inserts or load chunks. Never runs a plug-in."""
     if carries_positions(schema):
         return np.concatenate([columns[-1].values for columns in received], dtype=np.int64).view(np.uint64)
     place = column_ids.index(schema.column(schema.partition_key).id)
@@ -108,7 +96,10 @@ def _number_positions(partition: HashPartition | RangePartition, kind: DataType,
 
 
 def placing(schema: TableSchema) -> Placing | None:
-    """Give how a table's rows are placed, or None if that takes longer than looking it up."""
+    """Return the rule that derives a table's ring positions from its key, or None if they are stored.
+
+    Positions of string keys are stored because computing them is slower than reading them.
+    """
     if carries_positions(schema) or (key := schema.column(schema.partition_key)).type.is_textual:
         return None
     assert not isinstance(schema.partition, CustomPartition)
@@ -116,12 +107,12 @@ def placing(schema: TableSchema) -> Placing | None:
 
 
 def position_of(schema: TableSchema, value: Scalar) -> int:
-    """Give the ring position of one partition key value, which must fit the key's type."""
+    """Return the ring position of one partition key value, which must fit the key's type."""
     return 0 if value is None else position_function(schema)(value)
 
 
 def position_function(schema: TableSchema) -> Callable[[Any], int]:
-    """Return `ring_positions` for one non-NULL key, for which NumPy's call overhead would dominate."""
+    """Return a scalar `ring_positions` for non-NULL keys, which avoids NumPy's overhead per call."""
     partition, kind = schema.partition, schema.column(schema.partition_key).type
     if partition.version == PARTITION_VERSION:
         if isinstance(partition, HashPartition) and not kind.is_float:
@@ -132,7 +123,7 @@ def position_function(schema: TableSchema) -> Callable[[Any], int]:
 
 
 def _mix(word: int) -> int:
-    """Scalar form of `kernels.texts.mix`."""
+    """Scalar form of the `mix` kernel."""
     word &= RING_MAX
     word = (word ^ word >> 30) * 0xBF58_476D_1CE4_E5B9 & RING_MAX
     word = (word ^ word >> 27) * 0x94D0_49BB_1331_11EB & RING_MAX
@@ -152,7 +143,7 @@ def _hash_string(seed: int, value: str | bytes) -> int:
 
 
 def positions_of(schema: TableSchema, values: Sequence[Scalar]) -> U64:
-    """Give the ring position of each of some distinct partition key values, none of them NULL."""
+    """Return the ring positions of distinct, non-NULL partition key values."""
     kind = schema.column(schema.partition_key).type
     if kind.is_textual:
         column = Column(kind, np.arange(len(values), dtype=np.int32), None, tuple(values))
@@ -162,10 +153,10 @@ def positions_of(schema: TableSchema, values: Sequence[Scalar]) -> U64:
 
 
 def spread_position(partition: RangePartition, value: int | float | Fraction | str) -> int:
-    """Give where a *bound* of any number type, or a text, lies under a range function.
+    """Return the ring position of a predicate's bound under range partitioning.
 
-    Unlike `position_of` the value need not fit the column's type; the map is
-    still monotone against it, since all numbers go through the nearest float64.
+    Unlike in `position_of`, the value need not fit the column's type. The result is still ordered
+    consistently with the keys, because all numbers are converted to the nearest float64.
     """
     if isinstance(value, str):
         return _spread_strings(partition, [value])[0]
@@ -177,10 +168,10 @@ def spread_position(partition: RangePartition, value: int | float | Fraction | s
 
 
 def canonical_words(kind: DataType, values: NDArray[Any]) -> U64:
-    """Give one 64-bit word per value, equal exactly where values are equal.
+    """Return one 64-bit word per value, such that words are equal exactly when the values are.
 
-    Whole numbers, dates, timestamps and bools are sign-extended; floats are the
-    bits of their float64 with one zero and one NaN.
+    Integers, dates, timestamps and booleans are sign-extended. Floats use their float64 bits, with a single
+    representation of zero and of NaN.
     """
     if kind.is_float:
         wide = values.astype(np.float64)
@@ -200,12 +191,12 @@ def _hash_words(words: U64, salt: int) -> U64:
 
 
 def hash_list(texts: Texts, salt: int) -> U64:
-    """Hash the bytes of texts in words of eight, zero padded, with the length mixed in first."""
+    """Hash each string: its length first, then its bytes in zero-padded 8-byte words."""
     return kernels.selected(hash_slices)(texts.heap, texts.starts, texts.lengths, _seed(salt))
 
 
 def _string_positions(partition: HashPartition | RangePartition, column: Column) -> U64:
-    """Map each distinct string once, then spread the results over the codes."""
+    """Compute a position per dictionary entry, then look up each row's code."""
     if len(column.values) == 0:
         return np.zeros(0, np.uint64)
     valid = True if column.valid is None else column.valid
@@ -222,28 +213,28 @@ def _string_positions(partition: HashPartition | RangePartition, column: Column)
 
 
 def _spread_numbers(partition: RangePartition, values: NDArray[Any]) -> U64:
-    """Spread numbers linearly; each step rounds monotonically, hence so does the whole.
+    """Map numbers linearly onto the ring. Every step rounds monotonically, so the result is monotone.
 
-    Halves keep the width of the widest declared range finite.
+    Operands are halved so that ``high - low`` cannot overflow.
     """
     low, high = float(partition.low), float(partition.high)
     wide = values.astype(np.float64)
     with np.errstate(invalid="ignore", over="ignore"):
         share = (wide * 0.5 - low * 0.5) / (high * 0.5 - low * 0.5)
         inside = (wide > low) & (wide < high) & (share > 0.0) & (share < 1.0)
-        # float64 below 1.0 times 2**64 is at most 2**64 - 2048, which uint64 holds.
+        # A float64 below 1.0 times 2**64 is at most 2**64 - 2048, which fits in uint64.
         positions = np.where(inside, share * float(_RING_SIZE), 0.0).astype(np.uint64)
-    # NaN counts as above +inf; it is never stored, but a bound may be NaN.
+    # NaN sorts above +inf. It is never stored, but can be a bound.
     above = (wide >= high) | np.isnan(wide) | (share >= 1.0)
     positions[above & ~(wide <= low)] = RING_MAX
     return positions
 
 
 def _spread_strings(partition: RangePartition, texts: list[str]) -> list[int]:
-    """Spread strings linearly by the bytes that follow the bounds' common prefix.
+    """Map strings linearly onto the ring by the bytes after the bounds' common prefix.
 
-    UTF-8 keeps code point order, and every string between the bounds shares
-    their prefix, so the map is monotone in code point order.
+    The result is monotone because UTF-8 preserves code point order, and every string between the bounds
+    shares their prefix.
     """
     low, high = str(partition.low), str(partition.high)
     skip = _common_prefix(low, high)
@@ -262,7 +253,7 @@ def _spread_strings(partition: RangePartition, texts: list[str]) -> list[int]:
 
 
 def _common_prefix(left: str, right: str) -> int:
-    """Count the code points with which both texts begin."""
+    """Return the length of the common prefix in code points."""
     count = 0
     for a, b in zip(left, right, strict=False):
         if a != b:
@@ -272,7 +263,7 @@ def _common_prefix(left: str, right: str) -> int:
 
 
 def _leading_number(text: str) -> int:
-    """Read the first bytes as digits of base 257, where an absent byte is zero."""
+    """Interpret the first bytes as base-257 digits, where 0 stands for a missing byte."""
     number = 0
     data = text[:_DIGITS].encode("utf-8", "surrogatepass")[:_DIGITS]
     for byte in data:

@@ -33,7 +33,7 @@ _STRINGS = ("", "a", "Z", "42", "JFK", "eu-1", "us/west:7", "2013-01-01", "a@exa
 
 
 class CheckedPartitioner:
-    """A partitioner for one key type. Any failure is a `PluginError` that names it."""
+    """A partitioner plug-in for one key type. Any failure is raised as a `PluginError` that names it."""
 
     def __init__(self, plugin: Plugin, kind: DataType) -> None:
         self._plugin = plugin
@@ -56,7 +56,7 @@ class CheckedPartitioner:
         return positions
 
     def ranges(self, low: Scalar, high: Scalar) -> tuple[KeyRange, ...]:
-        """Return ranges, possibly overlapping, for the keys between two physical values; None is open."""
+        """Return the possibly overlapping ranges of the keys from `low` to `high`; None is unbounded."""
         method = getattr(self._partitioner, "ranges", None)
         if method is None or (low is None and high is None):
             return (FULL_RING,)

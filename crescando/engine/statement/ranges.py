@@ -1,9 +1,9 @@
-"""Which ring ranges a statement can touch: routing's view of a predicate.
+"""Partition pruning: the ring ranges that a predicate or a set of rows can touch.
 
-Rules of the file: the answer may be too wide, never too narrow. A row outside
-the ranges must make the predicate FALSE or UNKNOWN, so that it is neither
-matched nor an error; anything not understood is the whole ring. Uses: a client
-states the ranges of each operation; the predicate is evaluated in full anyway.
+Clients attach these ranges to each operation for routing; engines still evaluate the full predicate.
+
+The result may be too wide but never too narrow. For a row outside it, the predicate must be FALSE or UNKNOWN,
+so that the row neither matches nor raises an error. An unrecognised predicate yields the whole ring.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ from crescando.schema import CustomPartition, DataType, RangePartition, TableSch
 from crescando.types import FULL_RING, RING_MAX, KeyRange
 
 RANGES_MAX = 64
-"""More ranges than this are merged with their nearest neighbours: headers stay small."""
+"""Maximum ranges per operation, which keeps message headers small. The closest ones are merged."""
 
 Ranges = tuple[KeyRange, ...]
 
@@ -35,29 +35,16 @@ _FLIPPED = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
 
 
 def key_ranges(schema: TableSchema, where: Term | None, parameters: tuple[Any, ...]) -> Ranges:
-    """Give the ring ranges that a predicate can touch.
+    """Return at most `RANGES_MAX` disjoint, ascending ranges that cover the rows a predicate can match.
 
-    Parameters
-    ----------
-    schema : TableSchema
-        With catalog ids.
-    where : Term or None
-    parameters : tuple
-        Physical constants, as in `Operation.parameters`.
-
-    Returns
-    -------
-    tuple of KeyRange
-        Disjoint, ascending, closed, at most `RANGES_MAX`, never empty: a
-        predicate that no row can satisfy touches one position, so that
-        somebody answers.
+    The result is never empty: an unsatisfiable predicate yields position 0, so that one process replies.
     """
     found = _FULL if where is None or not schema.partition_key else _touched(schema, where, parameters)
     return merge_neighbours(found) if found else (KeyRange(0, 0),)
 
 
 def ranges_of_positions(positions: NDArray[np.uint64]) -> Ranges:
-    """Give ranges that cover the given ring positions (those of inserted rows)."""
+    """Return at most `RANGES_MAX` ranges that cover the ring positions of inserted rows."""
     if len(positions) == 0:
         return (KeyRange(0, 0),)
     if len(positions) <= RANGES_MAX:
@@ -76,7 +63,7 @@ def ranges_of_positions(positions: NDArray[np.uint64]) -> Ranges:
 
 
 def unite(left: Ranges, right: Ranges) -> Ranges:
-    """Give the union of two lists of ranges."""
+    """Return the union as disjoint, ascending ranges."""
     merged: list[KeyRange] = []
     for low, high in sorted((*left, *right)):
         if merged and low <= merged[-1].high + 1:
@@ -87,7 +74,7 @@ def unite(left: Ranges, right: Ranges) -> Ranges:
 
 
 def intersect(left: Ranges, right: Ranges) -> Ranges:
-    """Give the intersection of two lists of disjoint ascending ranges."""
+    """Return the intersection of two lists of disjoint, ascending ranges."""
     shared: list[KeyRange] = []
     i = j = 0
     while i < len(left) and j < len(right):
@@ -102,7 +89,7 @@ def intersect(left: Ranges, right: Ranges) -> Ranges:
 
 
 def merge_neighbours(ranges: Ranges) -> Ranges:
-    """Bring disjoint ascending ranges down to `RANGES_MAX` by closing the smallest gaps."""
+    """Reduce disjoint, ascending ranges to `RANGES_MAX` by closing the smallest gaps."""
     surplus = len(ranges) - RANGES_MAX
     if surplus <= 0:
         return ranges
@@ -115,12 +102,12 @@ def merge_neighbours(ranges: Ranges) -> Ranges:
 
 
 def number_of(kind: DataType, value: Any) -> Any:
-    """Give a physical constant as the number that it is; only decimals differ from it."""
+    """Convert a decimal's scaled integer to a `Fraction`; return other values unchanged."""
     return value if value is None or not kind.is_decimal else Fraction(value, 10**kind.scale)
 
 
 def key_constant(kind: DataType, value: Scalar | Fraction) -> Scalar:
-    """Fold a constant (see `number_of`) into a column type's own physical values; None if none equals it."""
+    """Convert a result of `number_of` to the equal physical value of type `kind`; None if there is none."""
     if value is None or kind.is_textual or kind is DataType.BOOL:
         return value  # type: ignore[return-value]
     if kind.is_float:
@@ -177,7 +164,7 @@ def _touched(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> Ra
 
 
 def _comparison(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) -> tuple[str, Any] | None:
-    """Return the operator and the constant of ``key op constant``; None for any other term."""
+    """Return the operator and constant of ``partition_key op constant``; None for any other expression."""
     if not isinstance(term, Apply) or len(term.args) != 2:
         return None
     left, right, op = term.args[0], term.args[1], term.op
@@ -194,7 +181,7 @@ def _comparison(schema: TableSchema, term: Term, parameters: tuple[Any, ...]) ->
 
 
 def _compared(schema: TableSchema, op: str, constant: Any) -> Ranges:
-    """Give what ``key op constant`` can touch."""
+    """Return the ranges that ``partition_key op constant`` can touch."""
     if op == "in":
         return _equal(schema, constant)
     if op not in _FLIPPED:
@@ -242,7 +229,7 @@ def _closed_bound(kind: DataType, op: str, constant: Any) -> Any:
 
 
 def _equal(schema: TableSchema, constants: Iterable[Any]) -> Ranges:
-    """Give where keys lie that equal one of some constants; they may be very many."""
+    """Return a single-position range for each constant that the partition key can equal."""
     kind = schema.column(schema.partition_key).type
     folded = {key_constant(kind, constant) for constant in constants} - {None}
     if not folded:

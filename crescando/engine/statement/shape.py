@@ -1,9 +1,10 @@
-"""Statement shapes and operations: the input of a storage engine.
+"""Statement shapes, operations and columns, which are the input of an engine, and their encoding.
 
-Expression trees are typed, immutable and canonical. Constants are always
-parameters, so statements that differ only in constants share a shape. Decoding
-does not validate: `crescando.engine.validate` checks every received tree against
-the allow-list before use.
+A *shape* is a statement with its constants replaced by parameters, so statements that differ only in
+constants share one. An *operation* is a shape with parameter values. Expression trees (`Term`) are typed,
+immutable and canonical.
+
+Decoding does not validate: `crescando.engine.validate` checks every received tree before use.
 """
 
 from __future__ import annotations
@@ -28,15 +29,15 @@ if TYPE_CHECKING:
     Scalar = None | bool | int | float | str | bytes
 else:
     Scalar = Any  # The decoder takes no union of str and bytes.
-"""A parameter in its physical form: dates in days, timestamps in microseconds UTC, decimals in units
-of their scale."""
+"""A physical value: dates in days, timestamps in microseconds UTC, decimals as scaled integers."""
 
 
 SHAPE_BYTES_MAX = 1 << 20
-"""Longer encodings are not looked into; the largest shape that is valid has some 700 KiB of nodes."""
+"""Longer encodings are refused before decoding. The nodes of the largest valid shape take about 700 KiB."""
 
 STEPS_MAX = 1_024
-"""Writes of one transaction, which every owner executes in one cycle: a small part of one."""
+"""Maximum writes per write batch. A replica executes them in one cycle, so they must be a small part of it.
+"""
 
 
 class ColumnRef(msgspec.Struct, frozen=True, array_like=True, tag_field="node", tag="c", gc=False):
@@ -59,7 +60,7 @@ class Parameter(msgspec.Struct, frozen=True, array_like=True, tag_field="node", 
 
 
 class Apply(msgspec.Struct, frozen=True, array_like=True, tag_field="node", tag="a", gc=False):
-    """An operator or function of the allow-list, applied to typed arguments."""
+    """An allow-listed operator or function applied to arguments; `type` is the result type."""
 
     op: str
     args: tuple[Term, ...]
@@ -67,7 +68,7 @@ class Apply(msgspec.Struct, frozen=True, array_like=True, tag_field="node", tag=
 
 
 Term = ColumnRef | Parameter | Apply
-"""A typed expression; a predicate is a term of type BOOL."""
+"""A typed expression; a predicate has type BOOL."""
 
 
 class Kind(Enum):
@@ -79,7 +80,7 @@ class Kind(Enum):
     UPDATE = "update"
     DELETE = "delete"
 
-    # As of `DataType`.
+    # Faster than `Enum.__hash__`, which is implemented in Python.
     __hash__ = object.__hash__
 
 
@@ -115,7 +116,7 @@ class Sort(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Returned(msgspec.Struct, frozen=True, array_like=True):
-    """One output column of a write: a column of the row as it was before, or as it is after."""
+    """One RETURNING column of a write: from the old row if `is_before`, otherwise from the new row."""
 
     name: str
     column: ColumnRef
@@ -150,8 +151,8 @@ class Shape(msgspec.Struct, frozen=True, array_like=True):
     returning : tuple of Returned
         Output columns of a write.
     names : int
-        When the statement is valid under another schema version: 0 if its column ids still exist, -1 never,
-        and otherwise if the names of its columns still have this digest. Set by ``validate.with_names``.
+        Decides whether the statement is valid under another schema version. 0: if its column ids still
+        exist. -1: never. Otherwise: if the names of its columns still have this digest.
     """
 
     kind: Kind
@@ -222,7 +223,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         NULL (0 by convention).
     valid : ndarray of bool, shape (n_rows,), or None
         False marks NULL; None means that no value is NULL.
-    dictionary : Texts
+    dictionary : StringArray
         For strings and bytes, the value of each code, in any order. Any sequence is
         accepted. Dictionaries in engine results have no duplicates.
     """
@@ -238,7 +239,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
 
     @property
     def texts(self) -> Texts:
-        """The dictionary, typed as `Texts`."""
+        """The dictionary, typed as `StringArray`."""
         assert isinstance(self.dictionary, Texts)
         return self.dictionary
 
@@ -289,7 +290,7 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
         if self.type.is_textual and self.valid is None:
             return list(map(self.texts.to_list().__getitem__, self.values.tolist()))
         if self.type.is_textual:
-            # Codes where not valid are undefined: a column of NULL has no dictionary to look them up in.
+            # The codes of NULL rows are undefined and may lie outside the dictionary, which can be empty.
             texts, n = self.texts.to_list(), len(self.dictionary)
             values: list[Any] = [texts[c] if 0 <= c < n else None for c in self.values.tolist()]
         else:
@@ -301,13 +302,9 @@ class Column(msgspec.Struct, frozen=True, array_like=True):
 
 
 class Row(Sequence[Column]):
-    """The parameters of a one-row insert or upsert: one-row columns, which are built only on access.
+    """The parameters of a one-row insert or upsert, as a sequence of columns that are built on first access.
 
-    Parameters
-    ----------
-    types : tuple of DataType
-    values : tuple
-        Physical values that fit the dtypes of `types`; None is NULL.
+    `values` holds physical values that fit the dtypes of `types`, with None for NULL.
     """
 
     __slots__ = ("_columns", "types", "values")
@@ -319,7 +316,7 @@ class Row(Sequence[Column]):
 
     @staticmethod
     def join(rows: Sequence[Row]) -> tuple[Column, ...]:
-        """Return rows of equal types as columns."""
+        """Convert rows with the same types to columns."""
         return tuple(map(_column_of, rows[0].types, zip(*[row.values for row in rows], strict=True)))
 
     def __len__(self) -> int:
@@ -364,8 +361,7 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     scope : Scope
         The key ranges for which this process reports results.
     step : int
-        Index within a transaction, whose writes are consecutive in one batch;
-        -1 outside a transaction.
+        Index within a write batch, whose writes are consecutive; -1 outside a write batch.
     """
 
     position: int
@@ -375,6 +371,9 @@ class Operation(msgspec.Struct, frozen=True, gc=False):
     parameters: tuple[Any, ...]
     scope: Scope
     step: int = -1
+
+
+# MessagePack extension 1 is a NumPy array (dtype name and data); extension 2 is a `StringArray`.
 
 
 def _pieces_of_array(values: NDArray[Any]) -> list[bytes | memoryview]:
@@ -394,7 +393,7 @@ _FIXED_EXTENSIONS = {1: b"\xd4", 2: b"\xd5", 4: b"\xd6", 8: b"\xd7", 16: b"\xd8"
 
 
 def _extension(code: int, pieces: list[bytes | memoryview]) -> list[bytes | memoryview]:
-    """Give an extension of MessagePack in pieces."""
+    """Return a MessagePack extension as a list of buffers, without copying its data."""
     size = sum(piece.nbytes if isinstance(piece, memoryview) else len(piece) for piece in pieces)
     if size in _FIXED_EXTENSIONS:
         head = _FIXED_EXTENSIONS[size]
@@ -405,7 +404,7 @@ def _extension(code: int, pieces: list[bytes | memoryview]) -> list[bytes | memo
 
 
 def _encode_columns(columns: tuple[Column, ...]) -> list[bytes | memoryview]:
-    """Encode columns as `_ENCODER` does, in pieces, of which the arrays' are the arrays themselves."""
+    """Encode columns as `_ENCODER` does, but as a list of buffers that avoids copying the arrays."""
     n = len(columns)
     pieces: list[bytes | memoryview] = [bytes([0x90 + n]) if n < 16 else b"\xdc" + n.to_bytes(2, "big")]
     for column in columns:
@@ -421,7 +420,7 @@ _DTYPES = {
     for name in ("b1", "i1", "i2", "i4", "i8", "u1", "u2", "u4", "u8", "f4", "f8")
     for order in "<>"
 }
-"""The types of arrays that travel, by name: what else a name may say is not for NumPy to find out."""
+"""The dtypes accepted on the wire. Untrusted dtype names are never passed to NumPy."""
 
 
 def _decode_array(code: int, data: memoryview) -> Any:
@@ -434,7 +433,7 @@ def _decode_array(code: int, data: memoryview) -> Any:
     if dtype is None:
         raise ValueError(f"unsupported array dtype {bytes(data[1:split])!r}")
     if dtype.kind == "b" and len(data) > split and int(np.frombuffer(data, np.uint8, -1, split).max()) > 1:
-        raise ValueError("a bool must be 0 or 1")  # Some kernels look at the byte, others at whether it is 0.
+        raise ValueError("a bool must be 0 or 1")  # Kernels disagree on the meaning of other bytes.
     return np.frombuffer(bytes(data[split:]), dtype)
 
 
@@ -450,11 +449,11 @@ _CONSTANTS_DECODER = msgspec.msgpack.Decoder(tuple[Any, ...], ext_hook=_decode_a
 _COLUMNS_DECODER = msgspec.msgpack.Decoder(tuple[Column, ...], ext_hook=_decode_array, dec_hook=_accept_array)
 
 
-# A `Row` has the encoding of its columns, written and read without arrays.
+# A `Row` has the same encoding as its columns, but is written and read without creating arrays.
 _Ext = msgspec.msgpack.Ext
 _ROW_DECODER = msgspec.msgpack.Decoder(list[tuple[DataType, _Ext, _Ext | None, _Ext]])
 _ROW_BYTES_MAX = 1 << 14
-_TEXTUAL = {DataType.STRING: False, DataType.BYTES: True}
+_TEXTUAL = {DataType.STRING: False, DataType.BYTES: True}  # Whether the type is binary.
 _CELLS = {
     kind: (b"\x03" + dtype.str.encode(), struct.Struct("=4s" + ("q" if dtype == np.int64 else dtype.char)))
     for kind, dtype in PHYSICAL.items()
@@ -504,9 +503,9 @@ def decode_row(data: bytes) -> Row | None:
 
 
 class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """One message's payload: which shape of the submission, and its parameters.
+    """The payload of one message: an index into the submission's shapes, and encoded parameters.
 
-    A transaction is its first write, `then` the others in their order.
+    For a write batch, these describe the first write and `then` holds the others in order.
     """
 
     shape: int
@@ -515,7 +514,7 @@ class Call(msgspec.Struct, frozen=True, array_like=True, gc=False):
 
     @property
     def steps(self) -> tuple[Call, ...]:
-        """The writes of the transaction; the call alone if it is none."""
+        """All writes of the batch, or just this call."""
         return (self, *self.then)
 
 
@@ -537,13 +536,13 @@ def encode_parameters(shape: Shape, parameters: tuple[Any, ...] | Row) -> bytes:
 
 
 def _are_columns(parameters: tuple[Any, ...]) -> bool:
-    # Most have constants, which the first one tells: each operation comes through here.
+    # Hot path: checking the first parameter rules out most operations.
     has_columns = bool(parameters) and type(parameters[0]) is Column and len(parameters) < 1 << 16
     return has_columns and all(type(each) is Column for each in parameters)
 
 
 def decode_parameters(shape: Shape, data: bytes) -> tuple[Any, ...]:
-    """Decode what `encode_parameters` wrote, as the shape's kind demands."""
+    """Decode the output of `encode_parameters`: columns for an insert or upsert, otherwise constants."""
     if shape.kind in _WITH_ROWS:
         return _COLUMNS_DECODER.decode(data)
     values = _CONSTANTS_DECODER.decode(data)
@@ -554,12 +553,12 @@ def decode_parameters(shape: Shape, data: bytes) -> tuple[Any, ...]:
 
 
 def encode_call(shape: int, parameters: bytes, then: tuple[Call, ...] = ()) -> bytes:
-    """Encode a data message's payload; `shape` indexes the submission's shapes."""
+    """Encode a message payload; `shape` indexes the submission's shapes."""
     return _ENCODER.encode(Call(shape, parameters, then))
 
 
 def encode_alike(shape: int, parameters: Sequence[tuple[Any, ...]]) -> tuple[bytes, list[int]]:
-    """Encode messages of one shape, end to end, as `encode_call`; gives also how long each payload is."""
+    """Return the concatenated `encode_call` payloads of many operations of one shape, and their lengths."""
     constants = list(map(_ENCODER.encode, parameters))
     lengths = list(map(len, constants))
     heads = {length: _head(shape, length) for length in set(lengths)}
@@ -574,18 +573,14 @@ def encode_alike(shape: int, parameters: Sequence[tuple[Any, ...]]) -> tuple[byt
 
 
 def _head(shape: int, n_bytes: int) -> bytes:
-    """Give what stands before parameters: it depends on their length only, and no step comes after."""
+    """Return the bytes that precede `n_bytes` of parameters in the payload of a single operation."""
     return encode_call(shape, bytes(n_bytes))[: -n_bytes - len(_NO_STEPS)]
 
 
 def decode_call(data: bytes) -> Call:
-    """Decode what `encode_call` wrote.
+    """Decode the output of `encode_call`.
 
-    Raises
-    ------
-    msgspec.DecodeError
-        If `data` is no such encoding, a step of a transaction is one itself, or
-        there are too many.
+    Raises `msgspec.DecodeError` if it is malformed, or is a write batch that is nested or too long.
     """
     call = _CALL_DECODER.decode(data)
     if call.then and (len(call.then) >= STEPS_MAX or any(step.then for step in call.then)):
@@ -594,10 +589,10 @@ def decode_call(data: bytes) -> Call:
 
 
 def encode_shapes(shapes: tuple[bytes, ...]) -> bytes:
-    """Encode the shape bodies that a submission's payloads share."""
+    """Encode the list of encoded shapes that a submission's payloads refer to."""
     return _ENCODER.encode(shapes)
 
 
 def decode_shapes(data: bytes) -> tuple[bytes, ...]:
-    """Decode what `encode_shapes` wrote."""
+    """Decode the output of `encode_shapes`."""
     return _SHAPES_DECODER.decode(data)

@@ -1,5 +1,5 @@
-"""Segments and tables in memory.
+"""The scan engine's in-memory storage: tables made of columnar segments.
 
-Entry point: `table.Table`.
-Reading order: segment, locator, segment_set, table, export.
+Entry point: `table.ScanTable`.
+Reading order: segment, locator, segment_set, table, snapshot, export.
 """

@@ -1,9 +1,7 @@
-"""Rows of a ring range as columns, at the speed of memory.
+"""Copy the rows of a key range out of segments into plain columns, for digests and range transfers.
 
-Rules of the file: what lies in segments is copied once, column by column, into
-arrays of its final size, in runs of neighbouring rows where there are such: rows that
-were loaded together lie together. A dictionary holds the texts that the rows use;
-a list that is small beside the rows is left as it is.
+Each column is copied once, into an array of its final size. Rows loaded together are usually adjacent, so
+they are copied as slices where possible.
 """
 
 from __future__ import annotations
@@ -29,14 +27,14 @@ from crescando.schema import DataType
 from crescando.types import FULL_RING, KeyRange, Scope
 
 RUN_ROWS = 32
-"""Runs of so many rows, on average, are copied as what they are."""
+"""Rows are copied as slices if their runs have at least this average length."""
 
 SPREAD = 4
-"""Runs that lie within so many times as many rows are copied from these, worked out at once."""
+"""Runs are decoded in one call if they span at most this multiple of their row count."""
 
 
 class Extract(NamedTuple):
-    """Some rows of a segment or a still, as a list of them or as runs."""
+    """Selected rows of a segment or segment snapshot: slices in `runs`, or else indexes in `rows`."""
 
     source: Stored
     n_rows: int
@@ -44,9 +42,9 @@ class Extract(NamedTuple):
     runs: list[slice]
 
     def gather(self, array: Lane, target: NDArray[Any]) -> None:
-        """Copy the rows of one of the source's arrays."""
+        """Decode the selected rows of one of the source's columns into `target`."""
         if isinstance(array, Narrowed) and array.numbers.ndim == 1:
-            # Worked out at once, however many runs there are.
+            # Gather the encoded offsets first, so that they are decoded once and not per run.
             numbers = np.empty(self.n_rows, array.numbers.dtype)
             self.gather(array.numbers, numbers)
             array.widen(numbers, target)
@@ -61,7 +59,7 @@ class Extract(NamedTuple):
                 array, before = array[first:last], first
         elif not self.runs:
             if target.dtype == array.dtype:
-                # With its place given and nothing to check, it is done in half the time.
+                # Twice as fast with `out` and without bounds checks.
                 np.take(array, self.rows, out=target, mode="clip")
             else:
                 target[:] = array.take(self.rows)
@@ -73,7 +71,7 @@ class Extract(NamedTuple):
             start = stop
 
     def place_of(self, index: int) -> int:
-        """Give where in the source the row of some index lies."""
+        """Return the row number in the source of the selected row `index`."""
         if not self.runs:
             return int(self.rows[index])
         for run in self.runs:
@@ -87,13 +85,13 @@ _NO_ROWS: I64 = np.zeros(0, np.int64)
 
 
 def export_columns(table: Table, key_range: KeyRange) -> tuple[Column, ...]:
-    """Give all columns, in the schema's order, of the rows in a ring range."""
+    """Return the table's rows in a key range, as columns in schema order."""
     extracts = _extracts(table, key_range)
     return tuple(_column(table, column.id, extracts) for column in table.schema.columns)
 
 
 def extract(source: Stored, scope: Scope | None, start: int, stop: int) -> Extract:
-    """Give those of the rows ``start:stop`` that live and lie in a scope (None: anywhere)."""
+    """Select the live rows in ``start:stop`` that lie in `scope` (None for all)."""
     inside = source.inside(scope, start, stop)
     if inside is None:
         return Extract(source, stop - start, _NO_ROWS, [slice(start, stop)])
@@ -109,7 +107,7 @@ def extract(source: Stored, scope: Scope | None, start: int, stop: int) -> Extra
 def gather(
     column_id: int, dtype: np.dtype[Any], extracts: Sequence[Extract]
 ) -> tuple[NDArray[Any], Mask | None]:
-    """Give one column of some rows end to end, and where it is not NULL unless that is everywhere."""
+    """Return the values and validity mask (None without NULLs) of one column over all selections."""
     n_rows = sum(each.n_rows for each in extracts)
     values: NDArray[Any] = np.empty(n_rows, dtype)
     valid: Mask | None = None
@@ -131,7 +129,7 @@ def gather(
 
 
 def export_hidden(hidden: Hidden, key_range: KeyRange) -> tuple[Column, ...]:
-    """Give all columns of the rows that a load has staged in a ring range."""
+    """Return all columns of the rows that a load has staged in a key range."""
     extracts = _extracts(hidden, key_range)
     return tuple(_column(hidden, column_id, extracts) for column_id in hidden.types)
 
@@ -152,6 +150,7 @@ def _column(table: Holding, column_id: int, extracts: Sequence[Extract]) -> Colu
 def _texts(codes: NDArray[np.int32], valid: Mask | None, pool: Pool) -> Column:
     kind = DataType.BYTES if pool.binary else DataType.STRING
     n_texts = len(pool)
+    # Keep a dictionary that is small relative to the rows; otherwise reduce it to the strings in use.
     if 4 * n_texts <= len(codes) and pool.text_bytes - 4 * n_texts <= 2 * len(codes):
         return Column(kind, codes, valid, pool.texts)
     used = kernels.selected(renumber)(codes, n_texts)

@@ -1,7 +1,9 @@
 """A compact hash index that narrows the search for a primary key to a few rows of one segment.
 
-Each row has three bytes in its key's bucket: a fingerprint and the number of its run of at most
-16 rows. Rows appended since the buckets were built have a two-byte fingerprint in row order.
+Each row has three bytes in its key's bucket: a fingerprint and the number of its *run*, a group of at most 16
+adjacent rows that a lookup compares with the key. Rows appended since the buckets were built form the *tail*,
+which has a two-byte fingerprint per row, in row order.
+
 Keys never change, so only compaction and recoding invalidate a locator.
 """
 
@@ -18,10 +20,10 @@ if TYPE_CHECKING:
     from crescando.engine.storage.segment import Stored
 
 TAIL_ROWS = 1 << 13
-"""The buckets are rebuilt when the appended rows exceed both this and a sixteenth of the others."""
+"""The buckets are rebuilt when the tail exceeds both this and a sixteenth of the indexed rows."""
 
 RUN_BITS = 16
-"""Width of a run number."""
+"""Bits in a run number."""
 
 _HASH_ROWS = 1 << 15
 """Rows hashed at a time, which keeps the intermediate arrays in the cache."""
@@ -66,9 +68,9 @@ class Locator:
         return n_rows - self._n_built > max(TAIL_ROWS, self._n_built // 16)
 
     def adopt(self, other: Locator) -> None:
-        """Take over the state of another locator of the same rows, if that has indexed more of them.
+        """Take over the state of another locator of the same rows, if it has indexed more of them.
 
-        Its arrays can be shared because they are replaced, never changed.
+        The arrays can be shared because they are replaced, never modified.
         """
         if (other._n_built, other._n_rows) > (self._n_built, self._n_rows):
             vars(self).update(vars(other))
@@ -102,7 +104,7 @@ class Locator:
         self._tail, self._n_built = np.zeros(0, np.uint16), len(hashes)
 
     def find_one(self, segment: Stored, key: Sequence[int], hashed: int) -> int:
-        """Return the live row that has a key without floats, or -1."""
+        """Return the live row with this key, or -1. The key has no floats; `hashed` is its `hash_key`."""
         if segment.n_rows != self._n_rows:
             self._update(segment)
         bucket, mark = hashed >> self._bucket_shift, hashed & 0xFF
@@ -128,7 +130,7 @@ class Locator:
         return [segment.data[column].item(row) for column in self.key_ids] == list(key)
 
     def find(self, segment: Stored, words: Sequence[I64], hashes: I64) -> tuple[I64, I64]:
-        """Return the live rows that have one of some keys, ascending, and the index of each row's key."""
+        """Return the live rows that match any of the keys, ascending, and the index of each row's key."""
         if segment.n_rows != self._n_rows:
             self._update(segment)
         found = [self._in_buckets(hashes)] if self._n_built else []

@@ -1,9 +1,10 @@
-"""Rows in memory, column by column: segments, and stills of them.
+"""Segments, the scan engine's unit of columnar storage, with their snapshots and scan blocks.
 
-Rules of the file: segments are preallocated and never grow, so that appending
-copies nothing. A *still* is a segment as it was at one moment: it shares the
-segment's arrays, and whoever would write into rows that a still has makes a copy
-of that array first, once (copy on write); rows behind them are nobody's yet.
+Invariants:
+
+- A segment is allocated at its full capacity and never grows, so appending does not move rows.
+- A `SegmentSnapshot` shares the segment's arrays. The first update of an existing row copies the array
+  concerned (copy-on-write). Appends need no copy, because they lie beyond the snapshot's rows.
 """
 
 from __future__ import annotations
@@ -34,26 +35,26 @@ U64 = NDArray[np.uint64]
 
 
 def code_dtype(n_codes: int) -> np.dtype[Any]:
-    """Give the narrowest type that holds codes of a pool of so many texts."""
+    """Return the narrowest dtype for the codes of a dictionary with `n_codes` entries."""
     if n_codes <= 1 << 8:
         return np.dtype(np.uint8)
     return np.dtype(np.int16 if n_codes <= 1 << 15 else np.int32)
 
 
 class Stored:
-    """Rows in memory, column by column.
+    """The columns of a segment or segment snapshot.
 
     Attributes
     ----------
-    data : dict of int to Lane, shape (capacity,)
-        Physical values by column id, as they are or `Narrowed`; codes in the narrowest type that holds
-        them, or `Counted`.
-    valid : dict of int to Bits
-        Only of columns in which a NULL was ever stored.
+    data : dict
+        Values by column id, each a plain array or an encoded column (`engine.columns`) of the segment's
+        capacity. Strings are stored as dictionary codes.
+    valid : dict
+        Validity bitmaps, only for columns that have held a NULL.
     alive : ndarray of bool, shape (capacity,), or None
-        None while no row is a tombstone.
+        False marks a deleted row (tombstone); None if there are none.
     n_rows, n_dead : int
-        Rows in use, and how many of them are tombstones.
+        Rows in use, and the tombstones among them.
     """
 
     __slots__ = ("_placing", "_positions", "alive", "data", "n_dead", "n_rows", "valid")
@@ -68,18 +69,21 @@ class Stored:
 
     @property
     def position(self) -> Lane:
-        """Ring positions; shape (capacity,)."""
+        """The ring position of each row, either stored or derived from the partition key on access."""
         if self._positions is not None:
             return self._positions
         assert self._placing is not None
         return Placed(self.data[self._placing.column_id], self._placing.positions)
 
     def live_rows(self) -> Mask:
-        """Give which rows live; shape (n_rows,)."""
+        """Return a mask of the rows that are not deleted; shape (n_rows,)."""
         return np.ones(self.n_rows, np.bool_) if self.alive is None else self.alive[: self.n_rows]
 
     def inside(self, scope: Scope | None, start: int, stop: int) -> Mask | None:
-        """Give which of the rows ``start:stop`` live and lie in a scope (None: anywhere); None if all do."""
+        """Return a mask of the live rows in ``start:stop`` that lie in `scope`.
+
+        A `scope` of None is the whole ring. A result of None selects every row.
+        """
         alive = None if self.alive is None or not self.n_dead else self.alive[start:stop]
         if scope is None:
             return alive
@@ -87,21 +91,21 @@ class Stored:
         return inside if alive is None else inside & alive
 
     def count(self, scope: Scope | None) -> int:
-        """Count the rows that live and lie in a scope."""
+        """Count the live rows in `scope` (None for all)."""
         if scope is None:
             return self.n_rows - self.n_dead
         inside = self.inside(scope, 0, self.n_rows)
         return self.n_rows if inside is None else int(np.count_nonzero(inside))
 
     def _parts(self, n_rows: int) -> list[tuple[NDArray[Any], int]]:
-        """Give all arrays, and how many bytes of each the first rows take."""
-        # Listed first, as whoever asks from another thread must not see it change.
+        """Return every underlying array, with the bytes that its first `n_rows` rows occupy."""
+        # Copy to a list first: statistics are read from other threads while the columns change.
         lanes: list[Lane | None] = [*self.data.values(), *self.valid.values(), self._positions, self.alive]
         return [part for lane in lanes if lane is not None for part in lane_parts(lane, n_rows)]
 
 
 class Still(Stored):
-    """A segment's rows as they were when it was made; see the rules of the file."""
+    """A copy-on-write snapshot of a segment."""
 
     __slots__ = ("__weakref__", "_ids")
 
@@ -115,16 +119,16 @@ class Still(Stored):
         self._ids = frozenset(id(array) for array, _ in self._parts(0))
 
     def has(self, array: NDArray[Any]) -> bool:
-        """Say whether it shares an array."""
-        # No other array can have the id as long as this one is kept here.
+        """Return whether the snapshot references this array."""
+        # The ids cannot be reused while the snapshot keeps the arrays alive.
         return id(array) in self._ids
 
     def array_bytes(self) -> dict[int, int]:
-        """Give what its rows take in each array, by the array's id."""
+        """Return the bytes that the snapshot's rows occupy in each array, by array id."""
         return {id(array): n_bytes for array, n_bytes in self._parts(self.n_rows)}
 
     def close(self) -> None:
-        """Let go of the arrays; the segment may write in them again."""
+        """Release the arrays, so that the segment can modify them in place again."""
         self.data, self.valid, self.alive = {}, {}, None
         self._positions = np.zeros(0, np.uint64)
         self.n_rows = self.n_dead = 0
@@ -132,23 +136,17 @@ class Still(Stored):
 
 
 class Segment(Stored):
-    """Some rows of one arc, column by column; further attributes are those of `Stored`.
+    """A fixed-capacity, writable set of rows from one key range of one table.
 
     Parameters
     ----------
-    arc, capacity : int
+    range_index : int
+        Index into the engine's current key ranges.
     types : dict of int to DataType
         By column id.
-    placing : Placing, optional
-        What ring positions follow from, as long as they do.
-
-    Attributes
-    ----------
-    arc : int
-        Index of the arc in the engine's list, as it is now.
-    capacity : int
-    coded : set of int
-        Columns of codes.
+    position_rule : optional
+        Derives ring positions from the partition key. They are stored only without a rule, or once a row
+        contradicts it.
     """
 
     __slots__ = ("_kinds", "_locator", "_n_touched", "_sizes", "_stills", "arc", "capacity", "coded")
@@ -158,7 +156,7 @@ class Segment(Stored):
     ) -> None:
         self.arc = arc
         self.capacity = capacity
-        # All are as narrow as they can be and widened by the first that does not fit; see `store`.
+        # Columns start in their narrowest encoding; `store` widens them when a value does not fit.
         self.data = {key: self._lane(kind) for key, kind in types.items()}
         self._kinds = dict(types)
         self.coded = {key for key, kind in types.items() if kind.is_textual}
@@ -176,7 +174,7 @@ class Segment(Stored):
 
     @classmethod
     def of_still(cls, still: Still, arc: int, coded: set[int]) -> Segment:
-        """Give a still's rows as a segment that is read and never written; good until the still is closed."""
+        """Wrap a snapshot as a read-only segment, valid until the snapshot is closed."""
         segment = cls.__new__(cls)
         segment.arc = arc
         segment.capacity = segment.n_rows = segment._n_touched = still.n_rows
@@ -190,19 +188,19 @@ class Segment(Stored):
         return segment
 
     def _lane(self, kind: DataType) -> Narrowed | NDArray[Any]:
-        """Give what holds a new column; what the values are is not known."""
+        """Allocate an empty column in the narrowest encoding of its type."""
         if can_narrow(kind):
             return unknown(kind, self.capacity)
         return np.empty(self.capacity, np.uint8 if kind.is_textual else PHYSICAL[kind])
 
     def still(self) -> Still:
-        """Give the rows as they are now; costs no copy until they are changed."""
+        """Return a copy-on-write snapshot of the current rows."""
         still = Still(self)
         self._stills = (*(each for each in self._stills if each() is not None), weakref.ref(still))
         return still
 
     def array_ids(self) -> set[int]:
-        """Give what its arrays are known by; good until one is replaced."""
+        """Return the ids of the underlying arrays, to detect sharing with snapshots."""
         return {id(array) for array, _ in self._parts(0)}
 
     def _is_shared(self, array: NDArray[Any]) -> bool:
@@ -212,7 +210,7 @@ class Segment(Stored):
 
     @property
     def n_bytes(self) -> int:
-        """What the rows take; pages that were never written take no memory."""
+        """Resident size in bytes. Pages that were never written take no memory and are not counted."""
         sizes, locator, n_rows = self._sizes, self._locator, max(self.n_rows, self._n_touched)
         if not sizes or sizes[0][0] != n_rows:
             sizes[:] = [(n_rows, sum([n_bytes for _, n_bytes in self._parts(n_rows)]))]
@@ -259,7 +257,7 @@ class Segment(Stored):
         return True
 
     def store(self, column_id: int, rows: I64 | slice, values: NDArray[Any], valid: Mask | None) -> None:
-        """Write values of one column into rows that are in use or, as a slice, behind them."""
+        """Write values of one column, re-encoding it if needed. Indexes update rows; a slice appends."""
         lane = self.data[column_id]
         if len(values) == 0:
             return
@@ -289,7 +287,7 @@ class Segment(Stored):
             self.valid[column_id], self._sizes = bits, []
 
     def place(self, target: slice, positions: U64) -> None:
-        """Write ring positions of rows behind those in use, which have their keys already."""
+        """Set the ring positions of rows being appended, whose keys must already be stored."""
         if self._positions is None:
             if not np.count_nonzero(self.position[target] != positions):
                 return
@@ -299,14 +297,14 @@ class Segment(Stored):
         self._positions[target] = positions
 
     def _written(self, array: NDArray[Any], rows: I64 | slice, values: Any) -> NDArray[Any]:
-        """Write into an array, or into a copy of one that a still shares."""
+        """Write to `array`, or to a copy if a snapshot shares the rows; return the array written."""
         if not isinstance(rows, slice) and self._is_shared(array):
             array = self._copied(array)
         array[rows] = values
         return array
 
     def _copied(self, array: NDArray[Any], dtype: np.dtype[Any] | None = None) -> NDArray[Any]:
-        """Give an array with the values of the rows in use; the others hold anything."""
+        """Copy the rows in use to a new array of full capacity."""
         copied = np.empty((self.capacity, *array.shape[1:]), array.dtype if dtype is None else dtype)
         copied[: self.n_rows] = array[: self.n_rows]
         return copied
@@ -314,7 +312,10 @@ class Segment(Stored):
     def _coded(
         self, column_id: int, rows: I64 | slice, codes: NDArray[Any], valid: Mask | None
     ) -> Counted | NDArray[Any]:
-        """Give an array for a column of codes that has room for some, or a lane that has them already."""
+        """Prepare a string column for `codes`.
+
+        Return a sequentially encoded column that already contains them, or an array wide enough for them.
+        """
         lane = self.data[column_id]
         if isinstance(lane, Counted):
             if isinstance(rows, slice):
@@ -336,11 +337,11 @@ class Segment(Stored):
         return self._copied(lane, dtype) if is_wider else lane
 
     def _is_time(self, n_more: int) -> bool:
-        """Say whether to look anew how the codes lie: what came first need not be like what follows."""
+        """Return whether to reconsider sequential codes: true each time the row count quadruples."""
         return (self.n_rows + n_more).bit_length() // 2 > self.n_rows.bit_length() // 2
 
     def _known(self, column_id: int, valid: Mask | None, n_more: int) -> Mask | None:
-        """Give which rows of a column are not NULL, those in use and some that come; None if all are."""
+        """Return the validity mask of the existing rows plus `n_more` new ones; None if there is no mask."""
         held = self.valid.get(column_id)
         if held is None and valid is None:
             return None
@@ -354,13 +355,16 @@ class Segment(Stored):
     def _narrowed(
         self, column_id: int, lane: Narrowed, values: NDArray[Any], valid: Mask | None
     ) -> tuple[Lane, NDArray[Any]]:
-        """Give a lane of a column's values so far that can hold others, and these as they lie in it."""
+        """Return a frame-of-reference column, widened if necessary, and `values` in its encoding.
+
+        Falls back to a plain array if no encoding holds both the old and the new values.
+        """
         numbers = lane.encode(values, valid)
         if numbers is not None:
             return lane, numbers
         held, mask = lane[: self.n_rows], self.valid.get(column_id)
         known = None if mask is None else mask[: self.n_rows]
-        # Of rows that are all NULL nothing is known that could decide about others.
+        # If all existing rows are NULL, the old encoding does not constrain the new one.
         before = lane if self.n_rows and (known is None or known.any()) else None
         wider = narrow(self._kinds[column_id], values, valid, before, held, known, self.capacity)
         numbers = None if wider is None else wider.encode(values, valid)
@@ -371,7 +375,7 @@ class Segment(Stored):
         return plain, values
 
     def recode(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> None:
-        """Put other codes in the place of a column's, one for each."""
+        """Replace each dictionary code ``c`` of a column with ``codes[c]``."""
         recoded = codes[self.data[column_id][: self.n_rows]]
         self.data[column_id] = self._recoded(column_id, recoded, dtype)
         self._sizes = []
@@ -379,7 +383,7 @@ class Segment(Stored):
             self._locator = None
 
     def _recoded(self, column_id: int, codes: NDArray[Any], dtype: np.dtype[Any]) -> Lane:
-        """Give a lane with the codes of all rows in use."""
+        """Return a new column for the codes of all rows, sequentially encoded if that suits them."""
         if dtype.itemsize > 1:
             counted = Counted.of(codes, self._known(column_id, None, 0), self.capacity)
             if counted is not None:
@@ -387,7 +391,7 @@ class Segment(Stored):
         return self._copied(codes, dtype)
 
     def add_column(self, column_id: int, kind: DataType) -> None:
-        """Take in a column that is NULL in every row."""
+        """Add a column that is NULL in every row."""
         if kind.is_textual:
             self.coded.add(column_id)
         self._kinds[column_id] = kind
@@ -397,7 +401,7 @@ class Segment(Stored):
         self._sizes = []
 
     def drop_column(self, column_id: int) -> None:
-        """Forget a column and its values."""
+        """Drop a column."""
         self.coded.discard(column_id)
         self._kinds.pop(column_id, None)
         self.data.pop(column_id, None)
@@ -405,7 +409,7 @@ class Segment(Stored):
         self._sizes = []
 
     def kill(self, rows: I64) -> None:
-        """Make tombstones of some live rows."""
+        """Turn live rows into tombstones."""
         if self.alive is None:
             self.alive, self._sizes = np.ones(self.capacity, np.bool_), []
         elif self._is_shared(self.alive):
@@ -414,10 +418,10 @@ class Segment(Stored):
         self.n_dead += len(rows)
 
     def take_over(self, other: Segment, rows: I64) -> int:
-        """Copy rows of another segment, ascending and at least one, while there is room; gives how many."""
+        """Append as many of another segment's `rows` (ascending, not empty) as fit; return how many."""
         some = rows[: self.capacity - self.n_rows]
         first, last = int(some[0]), int(some[-1])
-        # Neighbours are copied as what they are.
+        # A contiguous run is copied as a slice.
         source: I64 | slice = slice(first, last + 1) if last - first < len(some) else some
         target = slice(self.n_rows, self.n_rows + len(some))
         for column_id, array in other.data.items():
@@ -429,7 +433,7 @@ class Segment(Stored):
 
     @property
     def is_sparse(self) -> bool:
-        """Whether so many rows are dead that the others should move together."""
+        """Whether more than a quarter of the rows are tombstones, so that compaction is due."""
         return self.n_dead * 4 > self.n_rows
 
     @property
@@ -444,7 +448,7 @@ class Segment(Stored):
         return max(self.n_rows, self._n_touched) - self.n_rows + self.n_dead
 
     def compact(self, *, release: bool = False) -> None:
-        """Move the live rows together; with `release` into new arrays, which frees the unused pages."""
+        """Remove tombstones. With `release`, copy to new arrays, which frees the unused pages."""
         if not (self.n_dead or release):
             return
         kept = self.live_rows().nonzero()[0]
@@ -477,7 +481,7 @@ class Segment(Stored):
 
 
 class Block(Gathering):
-    """Consecutive rows of a segment, as a source of columns (see `engine.expressions.frame`)."""
+    """A slice of a segment that is scanned as a unit; a column source for `engine.expressions.frame`."""
 
     __slots__ = ("_kept", "pools", "segment", "start", "stop", "types")
 
@@ -492,16 +496,16 @@ class Block(Gathering):
         self._kept: dict[Packed, NDArray[Any]] | None = None
 
     def keep(self, is_kept: bool) -> None:
-        """Keep columns that are worked out, for those who ask again; or forget them, before rows change."""
+        """Start or stop caching decoded columns. Caching must stop before rows change."""
         self._kept = {} if is_kept else None
 
     @property
     def n_rows(self) -> int:
-        """How many rows, tombstones included."""
+        """The number of rows, including tombstones."""
         return self.stop - self.start
 
     def column(self, column_id: int) -> Value:
-        """Give one column; shape (n_rows,)."""
+        """Return one decoded column."""
         valid = self.segment.valid.get(column_id)
         return Value(
             self.types[column_id],
@@ -520,7 +524,7 @@ class Block(Gathering):
         return found
 
     def take(self, column_id: int, rows: NDArray[Any]) -> Value:
-        """Give one column at some rows."""
+        """Return one column at the given rows, which are relative to the block."""
         valid = self.segment.valid.get(column_id)
         rows = rows + self.start
         return Value(
@@ -532,13 +536,13 @@ class Block(Gathering):
         )
 
     def counts_up(self, column_id: int) -> bool:
-        """Say whether a column's codes count up, so that `find` may be asked."""
+        """Return whether a column uses sequential codes, which `find` requires."""
         return isinstance(self.segment.data[column_id], Counted)
 
     def find(self, column_id: int, codes: I64) -> tuple[I64, I64]:
-        """Give the rows that have some codes, ascending and without NULL, and the index of each one's code.
+        """Return the non-NULL rows that hold one of `codes`, ascending, and the index of each row's code.
 
-        The codes are ascending and none comes twice.
+        `codes` must be ascending and distinct.
         """
         lane, valid = self.segment.data[column_id], self.segment.valid.get(column_id)
         assert isinstance(lane, Counted)
@@ -549,11 +553,11 @@ class Block(Gathering):
         return rows - self.start, places
 
     def positions(self, rows: I64 | None = None) -> U64:
-        """Give the ring positions of some rows, or of all."""
+        """Return the ring positions of the given rows, or of all rows."""
         at = slice(self.start, self.stop) if rows is None else rows + self.start
         return self.segment.position[at]
 
     def live(self) -> Mask | None:
-        """Give which rows live, or None if all do."""
+        """Return a mask of the live rows, or None if the segment has no tombstones."""
         alive = self.segment.alive
         return None if alive is None else alive[self.start : self.stop]

@@ -1,9 +1,10 @@
-"""Rows of some ring arcs in memory, in one list of segments per arc.
+"""A list of segments per key range: the base class of a table and of a load's staged rows.
 
-Rules of the file: a row's place is nobody's business but the engine's, which
-re-cuts the arcs when it is told to. Deleted rows are tombstones until their
-segment is compacted, which happens between cycles only. Whose rows these are, and
-what the codes of their texts stand for, is somebody else's business.
+This module appends rows, redistributes them when the key ranges change, and compacts segments. Subclasses
+manage the schema and the dictionaries.
+
+Row locations are private to the engine and may change. Deleted rows remain as tombstones until compaction,
+which runs only between cycles.
 """
 
 from __future__ import annotations
@@ -28,34 +29,20 @@ from crescando.types import KeyRange, Scope
 U64 = NDArray[np.uint64]
 
 SEGMENT_ROWS_MIN, SEGMENT_ROWS_MAX = 256, 1 << 20
-"""Segments double from one to the other, so that small tables stay small."""
+"""Segment capacities double between these limits, so that small tables stay small."""
 
 SMALL_ROWS = 1 << 16
-"""Smaller segments are put together once they are full: a scan pays for each, however small it is."""
+"""Full segments below this capacity are merged, because a scan has a fixed cost per segment."""
 
 FEW_ROWS = 4
 """Up to this many rows per key range are appended row by row, which avoids NumPy's cost per call."""
 
 
 class Holding:
-    """Rows with the same columns that lie in some arcs.
+    """Rows with the same columns, in a list of segments for each of the ascending `ranges`.
 
-    Parameters
-    ----------
-    arcs : tuple of KeyRange
-        Ascending.
-    types : dict of int to DataType
-        By column id.
-    pools : dict of int to Pool
-        Of those with texts; shared with whoever else has codes of them.
-    placing : Placing or None
-        What ring positions follow from.
-
-    Attributes
-    ----------
-    segments : list of list of Segment
-        By arc.
-    n_compactions : int
+    `types` and `dictionaries` are keyed by column id; dictionaries may be shared with other sets.
+    `position_rule` is passed to each `Segment`.
     """
 
     def __init__(
@@ -74,26 +61,26 @@ class Holding:
 
     @property
     def n_rows(self) -> int:
-        """How many live rows."""
+        """The number of live rows."""
         return sum(segment.n_rows - segment.n_dead for arc in self.segments for segment in arc)
 
     @property
     def n_stored(self) -> int:
-        """How many rows a scan meets, tombstones included."""
+        """The number of rows that a scan reads, including tombstones."""
         return sum(segment.n_rows for arc in self.segments for segment in arc)
 
     @property
     def kinds(self) -> list[tuple[int, DataType]]:
-        """Everything that is stored of a row, in the order in which it travels: column ids and types."""
+        """The (id, type) of every stored column, in the order used for transfers."""
         return list(self.types.items())
 
     @property
     def segment_bytes(self) -> int:
-        """What the segments take, about."""
+        """Approximate size of the segments in bytes."""
         return sum(segment.n_bytes for arc in self.segments for segment in arc)
 
     def weigh_segments(self, scope: Scope) -> tuple[int, int]:
-        """Count the rows in a scope, and give what they take without their texts, about."""
+        """Return the row count and approximate bytes in a scope, excluding dictionaries."""
         chosen = self.chosen(scope)
         n_rows = sum(segment.count(within) for segment, within in chosen)
         if n_rows == 0:
@@ -102,7 +89,7 @@ class Holding:
         return n_rows, n_bytes // sum(segment.n_rows for segment, _ in chosen)
 
     def chosen(self, scope: Scope) -> list[tuple[Segment, Scope | None]]:
-        """Give the segments that may have rows in a scope; None beside those that lie in it as they are."""
+        """Return the segments that overlap a scope, each with the scope to filter by, or None if covered."""
         found: list[tuple[Segment, Scope | None]] = []
         for arc, segments in zip(self._arcs, self.segments, strict=True):
             covered = cover_arc(scope, arc)
@@ -111,10 +98,10 @@ class Holding:
         return found
 
     def set_arcs(self, arcs: tuple[KeyRange, ...]) -> None:
-        """Cut the rows at other arcs, and drop those that lie in none.
+        """Redistribute the rows over new key ranges, and drop the rows outside them.
 
-        Segments stay as they are where an arc does, or lies within a new one; of the others one
-        is copied at a time.
+        Segments of an old range that lies within a new one are reused. Others are copied one at a time, which
+        bounds the extra memory.
         """
         before, self._arcs = zip(self._arcs, self.segments, strict=True), arcs
         self.segments = [[] for _ in arcs]
@@ -133,7 +120,7 @@ class Holding:
         self.segments[arc].append(segment)
 
     def _divide(self, segment: Segment) -> None:
-        """Put the rows of a segment into the arcs they lie in."""
+        """Distribute a segment's live rows over the current key ranges."""
         place = arc_of(segment.position[: segment.n_rows], self._arcs)
         place[~segment.live_rows()] = -1
         counts = np.bincount(place[place >= 0], minlength=len(self._arcs))
@@ -146,7 +133,7 @@ class Holding:
                 rows = rows[self.room(arc, len(rows)).take_over(segment, rows) :]
 
     def hang_over(self, other: Self) -> None:
-        """Take over the arcs and segments of another one, whose columns and codes are the same."""
+        """Take over the key ranges and segments of a set with the same columns and dictionaries."""
         held = sorted(
             [*zip(self._arcs, self.segments, strict=True), *zip(other._arcs, other.segments, strict=True)],
             key=itemgetter(0),
@@ -158,23 +145,23 @@ class Holding:
         other._arcs, other.segments = (), []
 
     def drop_column(self, column_id: int) -> None:
-        """Forget a column and its values."""
+        """Drop a column from all segments."""
         del self.types[column_id]
         for segment in self.all_segments():
             segment.drop_column(column_id)
 
     def all_segments(self) -> Iterator[Segment]:
-        """Give all segments, arc by arc."""
+        """Yield all segments in key range order."""
         for arc in self.segments:
             yield from arc
 
     def array_ids(self) -> Iterator[int]:
-        """Give what the arrays of all segments are known by."""
+        """Yield the ids of all underlying arrays, to detect sharing with snapshots."""
         for segment in self.all_segments():
             yield from segment.array_ids()
 
     def blocks(self, n_rows_max: int) -> Iterator[Block]:
-        """Give all rows in blocks, arc by arc."""
+        """Yield blocks that cover all rows, in key range order."""
         for arc in self.segments:
             for segment in arc:
                 for start in range(0, segment.n_rows, n_rows_max):
@@ -182,15 +169,7 @@ class Holding:
                     yield Block(segment, start, stop, self.types, self.pools)
 
     def append(self, arc: int, columns: dict[int, Value], positions: U64) -> None:
-        """Add rows to an arc.
-
-        Parameters
-        ----------
-        arc : int
-        columns : dict of int to Value, shape (n,)
-            Every column, strings in codes of the table's own pools.
-        positions : ndarray of uint64, shape (n,)
-        """
+        """Append rows to one key range. `columns` has every column, with codes of this set's dictionaries."""
         done = 0
         while done < len(positions):
             segment = self.room(arc, len(positions) - done)
@@ -205,18 +184,11 @@ class Holding:
             done += count
 
     def arc_of(self, positions: U64) -> I64:
-        """Give the index of the arc each position lies in, or -1."""
+        """Return the index of the key range that contains each position, or -1."""
         return arc_of(positions, self._arcs)
 
     def take_in(self, arcs: I64, columns: dict[int, Value], positions: U64) -> None:
-        """Add rows to the arcs they lie in; columns that are not given are NULL.
-
-        Parameters
-        ----------
-        arcs : ndarray of int64, shape (n,)
-        columns, positions
-            As in `append`.
-        """
+        """Append each row to the key range given by `range_indexes`. Missing columns are NULL."""
         if len(arcs) == 0:
             return
         if len(arcs) <= FEW_ROWS * len(self._arcs):
@@ -239,7 +211,7 @@ class Holding:
             self.append(arc, some, positions[rows])
 
     def room(self, arc: int, n_rows: int) -> Segment:
-        """Give a segment of an arc with free rows, as many as are coming if it must be a new one."""
+        """Return a segment of the range with free capacity; a new one is sized for `n_rows` if possible."""
         segments = self.segments[arc]
         if segments and segments[-1].n_rows < segments[-1].capacity:
             return segments[-1]
@@ -249,7 +221,7 @@ class Holding:
         return segments[-1]
 
     def compact_segments(self) -> None:
-        """Rewrite segments of which more than a quarter is dead; call between cycles only."""
+        """Compact sparse segments and merge small ones. Call only between cycles."""
         for arc in self.segments:
             for segment in arc:
                 if segment.is_sparse:
@@ -258,9 +230,10 @@ class Holding:
             arc[:] = self._united([segment for segment in arc if segment.n_rows])
 
     def _united(self, arc: list[Segment]) -> list[Segment]:
-        """Put the rows of mostly empty and of small segments together: only an arc's last one is filled up.
+        """Merge the mostly empty and the small segments of a range, except the last, which takes appends.
 
-        Smaller segments go along, lest many be left; so a row moves as often as its segment doubles.
+        Segments no larger than the merged rows are included. This keeps segments few, and moves a row only
+        when its segment doubles.
         """
         if len(arc) < 2:
             return arc
@@ -298,5 +271,5 @@ def _physical(value: Value) -> list[Any]:
 
 
 def _power_above(count: int) -> int:
-    """Give the lowest power of two that is not below a positive number."""
+    """Return the smallest power of two that is at least `count`, which must be positive."""
     return 1 << (count - 1).bit_length()

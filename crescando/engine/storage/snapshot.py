@@ -1,4 +1,4 @@
-"""A copy-on-write snapshot of a table, on which a cycle can run while the table changes."""
+"""A copy-on-write snapshot of a table, which deferred reads scan while the live table changes."""
 
 from __future__ import annotations
 
@@ -10,12 +10,8 @@ from crescando.engine.storage.table import Table
 class TableSnapshot:
     """The visible rows of a table, with its key locators.
 
-    Call its methods only while the live table is not in use.
-
-    Attributes
-    ----------
-    table : Table
-        Read-only, and valid from `freeze_dictionaries` until `close`.
+    Call its methods only while the live table is not in use. ``table`` is read-only, and valid from
+    `freeze_dictionaries` until `close`.
     """
 
     def __init__(self, live: Table) -> None:
@@ -31,7 +27,7 @@ class TableSnapshot:
             ours.adopt(theirs)
 
     def freeze_dictionaries(self) -> None:
-        """Fix the dictionaries as they are now, with the strings of the writes since the snapshot."""
+        """Freeze the dictionaries in their current state, including strings added since the snapshot."""
         for column, pool in self._pools.items():
             view = self._views.get(column)
             if view is None or len(view) != len(pool):
@@ -41,7 +37,7 @@ class TableSnapshot:
 
     def close(self) -> None:
         """Release the arrays, so that writes no longer copy them."""
-        # Otherwise every snapshot would index the segments that the live table has never had to search.
+        # Hand back any locators built here; otherwise every snapshot would have to build them again.
         for theirs, ours in self._locators:
             theirs.adopt(ours)
         for view in self._views.values():

@@ -1,9 +1,11 @@
-"""A table's rows in memory: those that are visible, and those that loads have staged.
+"""A table of the scan engine: its visible rows, the rows staged by bulk loads, and its dictionaries.
 
-Rules of the file: strings are codes of one pool per column, which hidden rows share, so that
-they are shown by hanging their segments over. A table *beside* another one, its *kin*,
-has rows of the same table in further arcs and shares the kin's pools; while there is one, codes
-keep their meaning: no pool is cleared of unused texts.
+Invariants:
+
+- Each string column has one dictionary. Staged rows share it, so a commit can attach their segments without
+  recoding them.
+- A *shadow* table receives further key ranges during a migration and shares the dictionaries of its *main*
+  table. While it exists, codes must not change, so unused strings are not garbage-collected.
 """
 
 from __future__ import annotations
@@ -29,42 +31,36 @@ from crescando.types import KeyRange, Scope
 U64 = NDArray[np.uint64]
 
 POOL_TEXTS_MIN = 4_096
-"""Smaller pools are not looked at for unused texts."""
+"""Dictionaries up to this size are not checked for unused strings."""
 
 WASTE = 1 / 32
-"""When memory is short, a segment or pool is rewritten if that frees this fraction of it."""
+"""When memory is short, a segment or dictionary is rewritten if that frees this fraction of it."""
 
 SEARCH_ROWS = 1 << 14
-"""When memory is short, each changed row pays for searching this many rows for unused strings."""
+"""When memory is short, unused strings are searched for once one row in this many has changed."""
 
 RESERVED_ROWS = 1 << 18
-"""Reserved keys are looked at in so many rows at a time."""
+"""Block size for scanning reserved keys."""
 
 HIDDEN_POSITION, HIDDEN_ORDINAL = -1, -2
-"""Column ids of the hidden key of a table without a primary key: the position of
-the insert in the order, and the row's ordinal in it."""
+"""Column ids of the hidden key of a table without a primary key.
+
+The key is the insert's log position and the row's ordinal within the insert.
+"""
 
 STAGED_PART, STAGED_ROW = -3, -4
-"""Column ids of a hidden row's place in its load: partition and attempt, chunk and row, each pair as
-one number with the first one in its upper half."""
+"""Column ids of a staged row's order in its load; see `load_state.pack_attempt` and `pack_row`."""
 
 
 class Hidden(Holding):
-    """Rows of one load that are out of sight.
-
-    Parameters
-    ----------
-    table : Table
-        Whose rows they are to be.
-    column_ids : iterable of int
-        The columns that are given.
+    """The rows that one bulk load has staged for `table`, with the supplied columns `column_ids`.
 
     Attributes
     ----------
     is_sealed : bool
         Whether the keys of these rows are reserved.
     chunks : set of (int, int)
-        Of which part and chunk rows were staged; perhaps of more.
+        A superset of the (packed attempt, chunk number) pairs that have staged rows.
     """
 
     def __init__(self, table: Table, column_ids: Iterable[int]) -> None:
@@ -77,7 +73,7 @@ class Hidden(Holding):
         self.chunks: set[tuple[int, int]] = set()
 
     def take_in(self, arcs: I64, columns: dict[int, Value], positions: U64) -> None:
-        """Add rows to the arcs they lie in; see `Holding.take_in`."""
+        """Append rows and record their chunks; see `SegmentSet.add_rows`."""
         super().take_in(arcs, columns, positions)
         if len(arcs):
             part, row = columns[STAGED_PART].data, columns[STAGED_ROW].data
@@ -85,26 +81,21 @@ class Hidden(Holding):
             self.chunks.update(zip(part[begins].tolist(), (row[begins] >> 32).tolist(), strict=True))
 
     def room(self, arc: int, n_rows: int) -> Segment:
-        """Return a segment with free rows; see `Holding.room`."""
+        """Return a segment with free capacity; a new one stores the load order run-length encoded."""
         segment = super().room(arc, n_rows)
         if not segment.n_rows:
             segment.data |= {STAGED_PART: Runs(0), STAGED_ROW: Runs(1)}
         return segment
 
     def hang_over(self, other: Hidden) -> None:
-        """Take over the arcs and segments of another one; see `Holding.hang_over`."""
+        """Move the key ranges and staged rows of `other` here; see `SegmentSet.attach`."""
         super().hang_over(other)
         self.chunks |= other.chunks
 
     def knows(self, part: int, row: I64, positions: U64) -> Mask:
-        """Say which rows of a chunk are staged already, since the chunk comes twice.
+        """Return a mask of the rows of one chunk that an earlier delivery has already staged.
 
-        Parameters
-        ----------
-        part : int
-        row : ndarray of int64, shape (n,)
-        positions : ndarray of uint64, shape (n,)
-            What lies elsewhere is not the same row.
+        A row is identified by its packed attempt, its packed row number and its ring position.
         """
         known = np.zeros(len(row), np.bool_)
         if len(row) == 0 or (part, int(row[0]) >> 32) not in self.chunks:
@@ -121,21 +112,10 @@ class Hidden(Holding):
 
 
 class Table(Holding):
-    """All rows that one engine has of a table.
+    """The rows of one table in the key ranges that an engine owns. `main` is set for a shadow table.
 
-    Parameters
-    ----------
-    schema : TableSchema
-        With catalog ids.
-    arcs : tuple of KeyRange
-        The engine's arcs, ascending.
-    kin : Table, optional
-        The table that this one is made beside.
-
-    Attributes
-    ----------
-    hidden : dict of str to Hidden
-        By load; what is done to the rows of the table as a whole is done to these, too.
+    ``staged`` holds each open load's rows by load id. Range changes, dropped columns and dictionary recoding
+    apply to those rows too.
     """
 
     def __init__(self, schema: TableSchema, arcs: tuple[KeyRange, ...], kin: Table | None = None) -> None:
@@ -155,17 +135,17 @@ class Table(Holding):
         self._beside: WeakSet[Table] = WeakSet()
         if kin is not None:
             kin._beside.add(self)
-            # An aborted transfer leaves its strings in the shared pools.
+            # An aborted transfer leaves its strings in the shared dictionaries.
             kin.look_for_texts()
 
     @property
     def arcs(self) -> tuple[KeyRange, ...]:
-        """The arcs, ascending."""
+        """The owned key ranges, ascending."""
         return self._arcs
 
     @property
     def kinds(self) -> list[tuple[int, DataType]]:
-        """The schema's columns in its order, and the hidden key behind them."""
+        """The (id, type) of the columns in schema order, followed by any hidden key."""
         kinds = [(column.id, column.type) for column in self.schema.columns]
         if not self.schema.primary_key:
             kinds += [(key_id, self.types[key_id]) for key_id in self.key_ids]
@@ -173,12 +153,12 @@ class Table(Holding):
 
     @property
     def n_hidden(self) -> int:
-        """How many rows loads have staged."""
+        """The number of staged rows."""
         return sum(hidden.n_rows for hidden in list(self.hidden.values()))
 
     @property
     def n_bytes(self) -> int:
-        """What segments and texts take, about; texts of a table beside another are the other's."""
+        """Approximate size in bytes. Shared dictionaries count towards the main table only."""
         segments = sum(each.segment_bytes for each in self._holdings())
         return segments + (0 if self._is_beside else self._text_bytes)
 
@@ -190,13 +170,13 @@ class Table(Holding):
         return [self, *self.hidden.values()]
 
     def reserved_blocks(self) -> Iterator[Block]:
-        """Give the hidden rows whose keys are reserved."""
+        """Yield the staged rows of sealed loads, whose keys are reserved."""
         for hidden in self.hidden.values():
             if hidden.is_sealed:
                 yield from hidden.blocks(RESERVED_ROWS)
 
     def still(self) -> tuple[Table, list[Still]]:
-        """Give the visible rows as they are now, to be read as long as the stills are open; costs no copy."""
+        """Return a read-only copy-on-write table of the visible rows, and the snapshots that back it."""
         table = Table(self.schema, self.arcs)
         table.pools = dict(self.pools)
         stills: list[Still] = []
@@ -208,7 +188,7 @@ class Table(Holding):
         return table, stills
 
     def weigh(self, scope: Scope) -> tuple[int, int]:
-        """Count the rows in a scope, hidden ones too, and give what they take with their texts, about."""
+        """Return the row count and approximate bytes in a scope, with staged rows and dictionaries."""
         weights = [each.weigh_segments(scope) for each in self._holdings()]
         n_rows, n_bytes = (sum(column) for column in zip(*weights, strict=True))
         if n_rows == 0:
@@ -216,7 +196,7 @@ class Table(Holding):
         return n_rows, n_bytes + self._text_bytes * n_rows // (self.n_rows + self.n_hidden)
 
     def set_arcs(self, arcs: tuple[KeyRange, ...]) -> None:
-        """Cut the rows at other arcs, and drop those that lie in none; see `Holding.set_arcs`."""
+        """Redistribute visible and staged rows over new key ranges; see `SegmentSet.set_ranges`."""
         n_rows = self.n_rows + self.n_hidden
         super().set_arcs(arcs)
         for hidden in self.hidden.values():
@@ -225,23 +205,17 @@ class Table(Holding):
         if left < n_rows:
             self.look_for_texts()
             if left == 0 and not self.shares_pools:
-                # Nobody may ever ask a process without a range for anything.
+                # Free the dictionaries now, since a process without ranges may never run another cycle.
                 for column_id, pool in self.pools.items():
                     self.pools[column_id] = Pool(binary=pool.binary)
 
     def look_for_texts(self) -> None:
-        """Have texts that went with rows be looked for, even if no new ones come."""
+        """Request a search for unused strings, even if the dictionaries do not grow."""
         self._pool_sizes.clear()
         self.n_changed += self.n_stored + 1
 
     def adopt(self, other: Table) -> None:
-        """Take over the arcs and segments of a table that was made beside this one.
-
-        Raises
-        ------
-        InvariantError
-            If their schemas or pools differ.
-        """
+        """Take over the key ranges and rows of a shadow table that has caught up."""
         if self.schema != other.schema:
             raise InvariantError(
                 f"the shadow of table {self.schema.name!r} has not caught up: schemas differ"
@@ -254,7 +228,7 @@ class Table(Holding):
         self._beside.discard(other)
 
     def alter(self, schema: TableSchema, kin: Table | None = None) -> None:
-        """Take the table's next schema: new columns are NULL, missing ones are forgotten."""
+        """Apply a new schema; added columns are NULL. A shadow table passes `main` to share dictionaries."""
         before = {column.id: column.type for column in self.schema.columns}
         after = {column.id: column.type for column in schema.columns}
         for column_id in before.keys() - after.keys():
@@ -272,17 +246,17 @@ class Table(Holding):
         self.schema = schema
 
     def _every_segment(self) -> Iterator[Segment]:
-        """Give the segments of hidden rows, too."""
+        """Yield the segments of both visible and staged rows."""
         return chain.from_iterable(each.all_segments() for each in self._holdings())
 
     def array_ids(self) -> Iterator[int]:
-        """Give what the arrays of all segments are known by."""
+        """Yield the ids of all arrays and dictionaries, to detect sharing with snapshots."""
         for segment in self._every_segment():
             yield from segment.array_ids()
         yield from map(id, list(self.pools.values()))
 
     def parts(self, n_parts: int, n_rows_max: int) -> list[list[Block]]:
-        """Give all rows in blocks, arc by arc, in parts of equally many rows."""
+        """Divide the rows into `n_parts` lists of blocks with equal row counts, for a parallel scan."""
         held, done = self.n_stored, 0
         parts: list[list[Block]] = [[] for _ in range(n_parts)]
         for segment in self.all_segments():
@@ -297,17 +271,14 @@ class Table(Holding):
         return parts
 
     def sample(self, n_rows: int) -> Iterator[tuple[Block, I64]]:
-        """Give about `n_rows` rows, evenly spread, as rows of blocks."""
+        """Yield about `n_rows` evenly spaced rows, as (block, row numbers) pairs."""
         held = self.n_stored
         step = max(held // n_rows, 1)
         for block in self.blocks(held or 1):
             yield block, np.arange(0, block.n_rows, step)
 
     def compact(self) -> None:
-        """Rewrite segments of which more than a quarter is dead, and pools that are mostly unused.
-
-        Call between cycles only.
-        """
+        """Compact sparse segments and rebuild mostly unused dictionaries. Call only between cycles."""
         self.compact_segments()
         for column_id in self._grown_pools():
             self._collect(column_id, self.pools[column_id])
@@ -355,14 +326,14 @@ class Table(Holding):
 
     @property
     def shares_pools(self) -> bool:
-        """Whether codes have a meaning elsewhere, too."""
+        """Whether this table is a shadow or has one, so that dictionary codes must not change."""
         return self._is_beside or bool(self._beside)
 
     def _collect(self, column_id: int, pool: Pool, *, is_short: bool = False) -> None:
-        """Drop the texts of a column that no row has, if they are more than half of all.
+        """Rebuild a dictionary and recode its column if over half of its strings are unused.
 
-        Rows change their codes, which nobody sees. Looking at all rows is paid for
-        by the texts that came since the last time. If memory `is_short`, the threshold is `WASTE`.
+        With `low_memory`, unused bytes above `WASTE` also suffice. The next search waits until the dictionary
+        has grown, which amortises the scan of all rows.
         """
         used = np.zeros(len(pool), np.bool_)
         for segment in self._every_segment():
@@ -381,20 +352,20 @@ class Table(Holding):
             for segment in self._every_segment():
                 if column_id in segment.data:
                     segment.recode(column_id, codes, code_dtype(len(kept)))
-            # A new pool has the code that NULL rows need.
+            # If no string is in use, start afresh: a new dictionary still has code 0, which NULL rows hold.
             pool = self.pools[column_id] = pool.rebuilt(kept) if len(kept) else Pool(binary=pool.binary)
             self.n_collections += 1
         self._pool_sizes[column_id] = max(2 * len(kept), 3 * len(pool) // 2, POOL_TEXTS_MIN)
 
 
 def _pool(column_id: int, kind: DataType, kin: Table | None) -> Pool:
-    """Give a column's pool: the kin's if it has one."""
+    """Return the main table's dictionary for a column if it has one, otherwise a new one."""
     shared = None if kin is None else kin.pools.get(column_id)
     return new_pool(kind) if shared is None else shared
 
 
 def key_ids(schema: TableSchema) -> tuple[int, ...]:
-    """Give the column ids of the primary or hidden key."""
+    """Return the column ids of the primary key, or of the hidden key if there is none."""
     if schema.primary_key:
         return tuple(schema.column(name).id for name in schema.primary_key)
     return (HIDDEN_POSITION, HIDDEN_ORDINAL)
