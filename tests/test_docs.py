@@ -1,4 +1,4 @@
-"""The pages' Python blocks run: in order, one page in one interpreter, within a time limit."""
+"""Check the manual: examples run (each page in one interpreter), and links and source paths exist."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from crescando.cli.main import main
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([ROOT / "README.md", ROOT / "plugins" / "README.md", *(ROOT / "docs").rglob("*.md")])
-LIMIT_S = 600  # A hang guard, not a speed limit.
+TIMEOUT_S = 600  # A hang guard, not a speed limit.
 
 BLOCK = re.compile(r"^```python\n(.*?)^```$", re.MULTILINE | re.DOTALL)
 LINK = re.compile(r"\]\(([^)#:]+)(?:#[^)]*)?\)")
@@ -26,7 +26,7 @@ def relative(page: Path) -> str:
 
 
 def script(page: str) -> str:
-    """Give a page's blocks as one script, each statement on the line it has in the page."""
+    """Return the Python blocks of a page as one script that keeps their line numbers."""
     kept = [""] * (page.count("\n") + 1)
     for block in BLOCK.finditer(page):
         first = page.count("\n", 0, block.start(1))
@@ -35,23 +35,25 @@ def script(page: str) -> str:
     return "\n".join(kept)
 
 
-def run(source: str, limit_s: float = LIMIT_S) -> subprocess.CompletedProcess[str]:
+def run(source: str, timeout_s: float = TIMEOUT_S) -> subprocess.CompletedProcess[str]:
     """Run a script in an interpreter of its own."""
     return subprocess.run(
         [sys.executable, "-W", "error::DeprecationWarning:__main__", "-"],
         input=source,
         capture_output=True,
         text=True,
-        timeout=limit_s,
+        timeout=timeout_s,
         cwd=ROOT,
         check=False,
     )
 
 
-SPARKS = ROOT / "docs" / "guides" / "spark.md"
+SPARK_PAGE = ROOT / "docs" / "guides" / "spark.md"
 """Its blocks need a Spark session: `tests/spark/test_page.py` runs them."""
 
-WITH_BLOCKS = [page for page in PAGES if page != SPARKS and BLOCK.search(page.read_text(encoding="utf-8"))]
+WITH_BLOCKS = [
+    page for page in PAGES if page != SPARK_PAGE and BLOCK.search(page.read_text(encoding="utf-8"))
+]
 
 
 @pytest.mark.parametrize("page", WITH_BLOCKS, ids=relative)

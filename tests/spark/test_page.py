@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 import pytest
 
-from tests.test_docs import SPARKS, script
+from tests.test_docs import SPARK_PAGE, script
 
 if TYPE_CHECKING:
     from pyspark.sql import SparkSession
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 def test_blocks_of_the_page_run(spark: SparkSession, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.chdir(tmp_path)
-    source = script(SPARKS.read_text(encoding="utf-8"))
+    source = script(SPARK_PAGE.read_text(encoding="utf-8"))
     names: dict[str, Any] = {}
 
     with ExitStack() as stack:
         stack.callback(lambda: "store" in names and names["store"].close())
-        exec(compile(source, SPARKS.name, "exec"), names)
+        exec(compile(source, SPARK_PAGE.name, "exec"), names)
 
     # The page's session is the one of all tests, which goes on.
     assert names["spark"].range(3).count() == spark.range(3).count()
