@@ -1,9 +1,10 @@
-"""One pass over one table for one batch (RB13 §3.1).
+"""Execute one batch in one pass over one table (RB13 §3.1).
 
-Rules of the file: stored rows are read once, block by block, and none is
-changed until every answer is known. Writes find the rows they may change, which
-become images and are replayed in order (see `engine.scan.write.replay`); reads are
-answered at once from the rows that no write touches.
+`Cycle.scan` matches every block with all operations. Reads collect the rows that no write matches directly.
+The other rows are *dirty*: `Cycle.finish` copies them into row images, replays reads and writes on these in
+log order (`write.replay`), and stores the final versions.
+
+No stored row changes until the scan and the replay are complete.
 """
 
 from __future__ import annotations
@@ -39,11 +40,12 @@ from crescando.engine.storage.table import Table
 from crescando.types import KeyRange
 
 PART_LOOKS_MIN = 1 << 18
-"""A part of a pass has rows for so many looks at least, a nanosecond each: handing it over takes
-about a quarter of a millisecond of processor time (measured)."""
+"""The least work, in index probes of about a nanosecond, that is worth a separate scan task. Handing a task
+to a thread takes about 0.25 ms of CPU time (measured).
+"""
 
 _WHOLE_READS_MAX = 8
-"""More reads of all rows than this get small blocks, since reads are cancelled only between blocks."""
+"""More unfiltered reads than this get small blocks, since reads are cancelled only between blocks."""
 
 LONG_STRING = 1_024
 """Blocks are split by their string work only if a tested column has a string of this many bytes."""
@@ -52,18 +54,10 @@ _NONE: I64 = np.zeros(0, np.int64)
 
 
 class Cycle:
-    """One pass over one table.
+    """One batch on one table. Call `scan` and then `finish`, or their resumable variants.
 
-    Parameters
-    ----------
-    table : Table
-    groups : sequence of Group
-    arcs : sequence of KeyRange
-    n_operations : int
-        Operations of the batch, in the groups or failed before.
-    evaluator : Evaluator
-    sample : Sample
-        Of the table's rows.
+    `n_operations` is the size of the whole batch, including operations that are in none of the `groups`
+    because they are invalid or concern another table.
     """
 
     def __init__(
@@ -91,17 +85,17 @@ class Cycle:
         self._coverage = cover(groups, n_operations, arcs)
         families = Families(groups, n_operations, table.key_ids, evaluator)
         self._search = Search(groups, self._matcher, self._coverage, families, self._slots)
-        # The first part of the pass collects what the others find.
+        # The results of the other tasks are merged into the first.
         self._first = Part(self._search, self._found)
         self._origins, self._readers = self._first.origins, self._first.readers
 
     @property
     def n_dirty(self) -> int:
-        """How many stored rows the batch may have changed."""
+        """The number of stored rows that the batch may have changed."""
         return self._origins.n_rows
 
     def scan(self, block_rows: int | None, workers: Workers, cancelled: Cancelled | None = None) -> None:
-        """Match all rows, in one part or several."""
+        """Match all rows, in parallel tasks if there is enough work."""
         divided = self._divide(block_rows or self._block_rows(), workers)
         parts = self._make_parts(len(divided))
         _feed(list(zip(parts, divided, strict=True)), workers, cancelled)
@@ -114,7 +108,7 @@ class Cycle:
 
         Raises
         ------
-        Overflow
+        MemoryExceeded
             If several reads together hold too much memory.
         """
         guard = MemoryGuard(self._table, self._groups)
@@ -140,7 +134,7 @@ class Cycle:
         return self._matcher.block_rows(with_whole=is_cut or n_whole > _WHOLE_READS_MAX)
 
     def _divide(self, block_rows: int, workers: Workers) -> list[list[Block]]:
-        """Return the blocks of each part."""
+        """Return the blocks of each scan task."""
         table, n_parts = self._table, 1
         if workers.width > 1:
             n_looks = self._matcher.n_looks + (0 if self._slots is None else self._slots.n_looks)
@@ -181,7 +175,7 @@ class Cycle:
         ]
 
     def finish(self, answers: Answers, workers: Workers, recorder: Recorder | None = None) -> None:
-        """Replay the images, put them back, and hand out all answers."""
+        """Apply the writes to the table, and report the result of every operation."""
         if recorder is None and self._is_plain_load():
             self._append()
         elif self._origins.n_rows or self._incoming:
@@ -192,7 +186,7 @@ class Cycle:
             answers.wrote(group, self._tally)
 
     def answer_in_steps(self, answers: Answers, workers: Workers, cancelled: Cancelled) -> Iterator[None]:
-        """Like `finish`, but only answer the reads, and leave the table unchanged."""
+        """Like `finish`, but report only the reads, and leave the table unchanged."""
         if self._origins.n_rows or self._incoming:
             yield
             self._replay(None)
@@ -203,7 +197,7 @@ class Cycle:
             answers.read(reader, workers)
 
     def _is_plain_load(self) -> bool:
-        """Say whether the batch only brings new rows of distinct keys, so that no order matters."""
+        """Whether the batch only inserts valid rows with new, distinct keys, and so needs no replay."""
         if self._slots is None or len(self._incoming) < len(self._groups) or self._origins.n_rows:
             return False
         if self._slots.any_reserved:
@@ -214,7 +208,7 @@ class Cycle:
         )
 
     def _append(self) -> None:
-        """Put all incoming rows into the table as they came."""
+        """Append all inserted rows directly to the table."""
         for rows in self._incoming.values():
             self._tally.affected(rows.group.order[rows.operation], rows.arc)
             self._table.take_in(rows.arc, rows.values, rows.position)
@@ -271,7 +265,7 @@ class Cycle:
 def _feed(
     work: Sequence[tuple[Part, Iterable[Block]]], workers: Workers, cancelled: Cancelled | None
 ) -> None:
-    """Scan some blocks with each part; a single part needs no workers."""
+    """Run each task on its blocks; a single task runs in the calling thread."""
     if len(work) == 1:
         work[0][0].scan(work[0][1], cancelled)
     else:

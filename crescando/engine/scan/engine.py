@@ -1,8 +1,8 @@
-"""The shared-scan engine.
+"""The shared-scan engine's entry point: it owns the tables and dispatches batches.
 
-A batch executes as if one operation at a time, in order, but shares one pass over
-each table (see `engine.scan.cycle`). Operations are validated first, and an
-invalid operation does not affect the others.
+A batch has the same effect as executing its operations one at a time in log order. `ScanEngine` defers long
+reads (`generations`), tries the `fast_paths`, and runs one `Cycle` per table for the rest. Operations are
+validated first, and an invalid one fails alone, or with its transaction.
 """
 
 from __future__ import annotations
@@ -116,11 +116,11 @@ class ScanEngine:
         self._changes: list[Captured] = []
         self._loads = Loads(self._tables)
         self._samples: dict[int, Sample] = {}
-        """By table; none where rows, columns or texts go, since a sample may keep texts alive."""
+        """By table. Dropped when rows, columns or strings are removed, since it may retain a dictionary."""
         self._generations = Generations(self._tables, long_rows)
 
     def set_arcs(self, arcs: Sequence[KeyRange]) -> None:
-        """Set the key ranges of this engine; see `Engine.set_arcs`."""
+        """Set the key ranges of this engine; see `Engine.set_ranges`."""
         self._generations.close_all()
         self._samples.clear()
         self._arcs = checked_arcs(arcs)
@@ -130,12 +130,12 @@ class ScanEngine:
         self._untidy.update(self._tables)
 
     def beside(self, arcs: Sequence[KeyRange]) -> ScanEngine:
-        """Return a shadow engine for additional key ranges; see `Engine.beside`."""
+        """Return a shadow engine for additional key ranges; see `Engine.shadow`."""
         if self._main is not None:
             raise InvariantError("a shadow engine cannot create another shadow engine")
         other = ScanEngine(self._block_rows, self._workers)
         other._main = self
-        # What depends on schemas alone is the same for both.
+        # Plans and compiled expressions depend only on schemas, so both engines share them.
         other._plans, other._evaluator = self._plans, self._evaluator
         other.set_arcs(arcs)
         for table in self._tables.values():
@@ -208,7 +208,7 @@ class ScanEngine:
         self._tables[schema.id].alter(schema, self._kin(schema.id))
 
     def _kin(self, table: int) -> Table | None:
-        """Give the table of the main engine that one of ours shares texts with, if there is one."""
+        """In a shadow engine, return the main engine's table, whose dictionaries are shared."""
         return None if self._main is None else self._main._tables.get(table)
 
     def execute(self, operations: Sequence[Entry], cancelled: Cancelled | None = None) -> list[Results]:
@@ -254,7 +254,7 @@ class ScanEngine:
     def _execute_logged(
         self, entries: list[Plain], told: _Steps, cancelled: Cancelled | None, *, defers: bool
     ) -> list[Results]:
-        """Execute what shares a pass on the live tables, and keep the generations informed."""
+        """Defer a slice's long reads, execute the rest, and log its writes in the open generations."""
         generations = self._generations
         lanes = generations.lanes(entries, self._plan) if defers else {}
         early = generations.prepare(entries, lanes)
@@ -269,7 +269,7 @@ class ScanEngine:
         return answers.results(self._executed)
 
     def _run(self, generation: Generation, sample: Sample, answers: Answers) -> Iterator[bool]:
-        """Execute a generation; see `generations.Runner`."""
+        """Execute a generation on its snapshot; see `generations.Runner`."""
         table, entries = generation.frozen.snapshot.table, generation.entries
         self._count(generation.n_reads)
         self._counters["rows_scanned"] += table.n_stored
@@ -347,9 +347,10 @@ class ScanEngine:
         return max(width, 32) * share * table.n_stored
 
     def _stretches(self, operations: Sequence[Entry]) -> Iterator[tuple[list[Plain], _Steps]]:
-        """Give what shares a pass, with the steps of loads that are executed beside it and what they did.
+        """Split a batch into slices that can share a cycle, and execute its load steps on the way.
 
-        A step that no visible row depends on hinders no pass.
+        Each slice comes with the outcomes of its load steps. `Begin` and `Stage` do not end a slice, since no
+        visible row depends on them. The caller must execute each slice before taking the next.
         """
         plain: list[Plain] = []
         told: _Steps = []
@@ -369,7 +370,7 @@ class ScanEngine:
     def _execute_plain(
         self, operations: Sequence[Plain], told: _Steps, cancelled: Cancelled | None
     ) -> Answers:
-        """Execute what shares a pass."""
+        """Execute a slice on the live tables: by the fast paths if possible, otherwise in cycles."""
         senders = [*map(attrgetter("sender"), operations), *(step.sender for step, _ in told)]
         answers = Answers(senders)
         for step, outcome in told:
@@ -385,7 +386,7 @@ class ScanEngine:
             n_operations += 1
         elif rest:
             n_operations += self._execute_cycles(rest, answers, cancelled)
-        # What was staged late has a place before what was executed meanwhile.
+        # A chunk that is staged late has an earlier log position than operations already executed.
         if operations:
             self._executed = max(self._executed, last_position(operations[-1]))
         if told:
@@ -433,7 +434,7 @@ class ScanEngine:
         return n_operations
 
     def _tidy_up(self, table_id: int) -> None:
-        """Compact a table that rows have left, since perhaps nobody asks anything of it any more."""
+        """Compact a table after a change of key ranges, since no operation may come to trigger that."""
         table = self._tables.get(table_id)
         if table is not None:
             self._samples.pop(table_id, None)
@@ -500,7 +501,7 @@ class ScanEngine:
         }
 
     def _kept_bytes(self, kept_by: Iterable[ScanImage | ScanPin | TableSnapshot | None]) -> int:
-        """Return the memory that only some snapshots retain."""
+        """Return the memory that these snapshots retain and the live tables do not use."""
         kept: dict[int, int] = {}
         for image in kept_by:
             if image is not None:
@@ -519,7 +520,7 @@ class ScanEngine:
         counters["operations_per_scan_max"] = max(counters["operations_per_scan_max"], n_operations)
 
     def _plan(self, shape: Shape, table: Table) -> Plan | Exception:
-        """Give the plan of a shape, or why it has none; kept by canonical encoding."""
+        """Return a shape's plan, or the error that rejects it. Cached by identity and by encoding."""
         version, known = table.schema.version, self._plans_by_id.get(id(shape))
         if known is not None and known[1] == version:
             return known[2]
@@ -549,7 +550,7 @@ class ScanEngine:
     ) -> None:
         """Run one cycle over one table."""
         if not self._arcs:
-            # A process that waits for its first range executes everything, to no effect.
+            # Without key ranges there are no rows, but every operation still needs a result.
             nothing = Tally(n_operations, ())
             for group in groups:
                 if group.plan.is_read:
@@ -559,7 +560,7 @@ class ScanEngine:
             return
         table.compact()
         n_stored = table.n_stored
-        # Rows that are NULL or ERROR hold anything, on which arithmetic may complain in vain.
+        # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings.
         with np.errstate(all="ignore"):
             sample = self._sample(table)
             cycle = Cycle(table, groups, self._arcs, n_operations, self._evaluator, sample)
@@ -576,14 +577,14 @@ class ScanEngine:
         self._counters["rows_scanned"] += n_stored
 
     def _sample(self, table: Table) -> Sample:
-        """Give a sample of a table's rows: the last one, as long as it is good."""
+        """Return the table's cached sample, or a new one if that is stale."""
         sample = self._samples.get(table.schema.id)
         if sample is None or not sample.is_good():
             sample = self._samples[table.schema.id] = Sample(table)
         return sample
 
     def _group(self, table: Table, bunches: list[tuple[Shape, Members]], answers: Answers) -> list[Group]:
-        """Group operations by plan; those that cannot be executed fail here."""
+        """Group operations by plan, and report the invalid ones as failed."""
         by_plan: dict[int, tuple[Plan, list[Members]]] = {}
         for shape, members in bunches:
             plan = self._plan(shape, table)
@@ -606,7 +607,7 @@ class ScanEngine:
 
 
 def _without(groups: list[Group], refused: tuple[int, ...]) -> list[Group]:
-    """Leave out the writes of transactions of which nothing may happen."""
+    """Remove the operations of the transactions at the `refused` log positions."""
     left = []
     for group in groups:
         members = group.members
@@ -620,7 +621,7 @@ def _without(groups: list[Group], refused: tuple[int, ...]) -> list[Group]:
 
 
 def _has_limits(plan: Plan, constants: Constants) -> bool:
-    """Say whether every operation's limit is a number of rows, if the shape has one."""
+    """Whether every operation's limit, if the shape has one, is neither NULL nor negative."""
     if plan.shape.limit is None:
         return True
     limits = constants.scalar(plan.shape.limit)
@@ -628,7 +629,7 @@ def _has_limits(plan: Plan, constants: Constants) -> bool:
 
 
 def _sound(plan: Plan, table: Table, members: Members, answers: Answers) -> Mask:
-    """Check each operation's parameters; a fault fails it alone. Shape (n_operations,)."""
+    """Return which operations have valid parameters, and report the others as failed."""
     sound = np.ones(len(members), np.bool_)
     for local, parameters in enumerate(members.rows()):
         try:

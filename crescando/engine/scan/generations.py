@@ -3,6 +3,7 @@
 A *generation* is a snapshot of one table, the long reads that arrived since it was taken, and the writes
 between those reads. One resumable cycle executes it. That cycle replays the writes on row images and
 discards them, so reads at different log positions share a scan and each sees exactly the writes before it.
+A *lane* is a pair (table id, slow on strings), and has at most one open generation, which new reads join.
 
 Invariants:
 
@@ -34,7 +35,7 @@ from crescando.engine.validate import columns_of, terms_of
 from crescando.types import ProcessId
 
 LONG_ROWS = 1 << 19
-"""On smaller tables the cycle budget bounds the delay, and replaying writes twice would not repay itself."""
+"""On smaller tables the cycle budget bounds the delay, so executing writes twice is not worthwhile."""
 
 SLOW_DICTIONARY_BYTES = 2 << 20
 """A function of a string column is slow if the dictionary is this large, or the strings can be long."""
@@ -43,7 +44,7 @@ READS_MAX = 4_096
 """A generation closes at this many reads, which bounds the memory of their plans."""
 
 WRITTEN_ROWS_MAX = 16_384
-"""A generation closes when its writes amount to this many rows: replaying more costs more than it shares."""
+"""A generation closes when its writes exceed this many rows, since replay then costs more than it saves."""
 
 _PLANS_MAX = 4_096
 
@@ -98,7 +99,7 @@ class Generation:
         return 0 if self._is_answered else self._n_wanted
 
     def add_read(self, entry: Plain, run: Runner) -> None:
-        """Add reads behind everything logged."""
+        """Append a read, or a batch of reads of one shape."""
         self.entries.append(entry)
         self._n_wanted += len(entry) if isinstance(entry, Operations) else 1
         self._run = run
@@ -132,7 +133,7 @@ class Generation:
         return self._answers.take(last_position(self.entries[-1]))
 
     def cancel(self, names: Names) -> None:
-        """Cancel those of some reads that belong to this generation."""
+        """Cancel reads by (sender, number), ignoring those of other generations."""
         own = (name for each in self.entries for name in _reads_of(each))
         found = [name for name in own if name in names and name not in self.cancelled]
         if found and self._steps is None:
@@ -143,7 +144,7 @@ class Generation:
 
     def release(self) -> None:
         """Free the snapshot; see `engine.base.DeferredScan.release`."""
-        # Both refer back to this generation, which would keep the snapshot's arrays until a collection.
+        # Both refer back to this generation, which would retain the snapshot until garbage collection.
         self._steps, self._should_pause = None, bool
         self._owner.remove(self)
 
@@ -163,11 +164,11 @@ class Generations:
         self._open: dict[tuple[int, bool], Generation] = {}
         self._current: dict[int, list[Frozen]] = {}
         self._string_work: dict[int, tuple[Plan, bool, list[int]]] = {}
-        """By id of a plan: itself, whether it can lengthen strings, and its functions' string columns."""
+        """By plan id: the plan, whether it can lengthen strings, and the string columns of its functions."""
 
     @property
     def follows_writes(self) -> bool:
-        """Whether a write must be logged, or would outdate a snapshot."""
+        """Whether a write must be logged, or would invalidate a cached snapshot."""
         return bool(self._open or self._current)
 
     @property
@@ -178,9 +179,9 @@ class Generations:
     def lanes(
         self, entries: Sequence[Plain], plan_of: Callable[[Shape, Table], Plan | Exception]
     ) -> dict[int, tuple[int, bool]]:
-        """Return, by the id of each shape of long reads, its table and whether it is slow on strings.
+        """Return the lane of each shape whose reads are long, by the shape's id.
 
-        The slow ones get generations of their own, since all reads of a generation end together.
+        Reads that are slow on strings get their own lane, since all reads of a generation end together.
         """
         shapes = {id(each.shape): each.shape for each in entries}
         lanes, is_large = {}, dict[int, bool]()
@@ -311,7 +312,7 @@ class Generations:
                 frozen.snapshot.close()
 
     def remove(self, generation: Generation) -> None:
-        """Forget a generation that is answered or cancelled."""
+        """Remove a generation that is complete or cancelled."""
         self.pending.remove(generation)
         self.close(generation)
         generation.frozen.is_used = False
@@ -339,7 +340,7 @@ def _without(entry: Plain, names: Names) -> Plain | None:
 
 
 def _n_rows(write: Plain) -> int:
-    """Return the number of rows that an insert brings, or the number of other writes."""
+    """Return the number of rows of a columnar insert, or otherwise the number of writes."""
     if isinstance(write, Operations):
         return len(write)
     given = write.parameters

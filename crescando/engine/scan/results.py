@@ -1,7 +1,6 @@
-"""Results of a batch, sorted by who is to be told.
+"""Assemble the results of a batch into `Results` messages for each sender.
 
-Rules of the file: senders come in the order in which they first spoke, so that
-equal batches give equal results.
+Senders are reported in order of first appearance, so equal batches produce equal output.
 """
 
 from __future__ import annotations
@@ -24,22 +23,17 @@ _NOBODY = ProcessId("", "")
 
 
 class Answers:
-    """Results by sender, in the order in which senders first spoke.
-
-    Parameters
-    ----------
-    senders : iterable of ProcessId
-        Whoever sent something, as often as they did.
-    """
+    """Collects the results of one batch by sender; `senders` may contain duplicates."""
 
     def __init__(self, senders: Iterable[ProcessId]) -> None:
+        # By sender: its Rows, Partials, Written and Failed, in this order.
         self._parts: dict[ProcessId, tuple[list[Any], list[Any], list[Any], list[Any]]] = {
             sender: ([], [], [], []) for sender in dict.fromkeys(senders)
         }
         self.transactions = Transactions()
 
     def failed(self, members: Members, local: int, kind: str, text: str) -> None:
-        """Tell that an operation was not executed."""
+        """Report that the member at index `local` was not executed. This fails its transaction, if any."""
         number, position = int(members.number[local]), int(members.position[local])
         fault = Failed(number, position, members.scope_of(local), kind, (), text)
         step = int(members.step[local])
@@ -49,12 +43,12 @@ class Answers:
             self._parts[members.sender_of(local)][3].append(fault)
 
     def refused(self, members: Members, kind: str, text: str) -> None:
-        """Tell that none of some operations was executed."""
+        """Report that none of the members was executed."""
         for local in range(len(members)):
             self.failed(members, local, kind, text)
 
     def read(self, reader: Reader, workers: Workers) -> None:
-        """Tell what the reads of a group answered."""
+        """Report the rows, partial aggregates and failures of a collector's reads."""
         pieces, failures = reader.answers(workers)
         for sender, piece in pieces:
             self._parts[sender][isinstance(piece, Partials)].append(piece)
@@ -62,7 +56,7 @@ class Answers:
             self._parts[reader.members.sender_of(local)][3].append(failed)
 
     def wrote(self, group: Group, tally: Tally) -> None:
-        """Tell what the writes of a group did."""
+        """Report the outcomes of a group's writes."""
         written = tally.written(group)
         for sender, places in group.members.by_sender(group.every):
             some = written if len(places) == len(written) else written.keep(places)
@@ -73,7 +67,7 @@ class Answers:
         self._parts[sender][0 if isinstance(result, Rows) else 2].append(result)
 
     def loaded(self, sender: ProcessId, outcome: Written | Failed) -> None:
-        """Tell what a step of a load did."""
+        """Report the outcome of a load step."""
         self._parts[sender][3 if isinstance(outcome, Failed) else 2].append(outcome)
 
     def take(self, executed: int) -> list[Results]:
@@ -85,7 +79,7 @@ class Answers:
         return results
 
     def results(self, executed: int) -> list[Results]:
-        """Give the `Results` of each sender, further ones for long answers; `process` is left to the role."""
+        """Return each sender's `Results`, split at about `PAGE_BYTES`. The caller fills in `process`."""
         for sender, fault in self.transactions.failed():
             self._parts[sender][3].append(fault)
         given: list[Results] = []
@@ -110,7 +104,7 @@ def _may_be_long(written: Written) -> bool:
 
 
 def _packed(pieces: list[Rows | Partials]) -> list[list[Rows | Partials]]:
-    """Put pieces into packs of about `PIECE_BYTES`, in order; at least one pack, perhaps of none."""
+    """Group consecutive results into messages of about `PAGE_BYTES`; return at least one, possibly empty."""
     packs: list[list[Rows | Partials]] = [[]]
     n_bytes = 0
     for piece in pieces:

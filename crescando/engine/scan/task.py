@@ -1,9 +1,13 @@
-"""One part of a pass over a table: a run of blocks, and what is found in them.
+"""The scan phase of a cycle: match a sequence of blocks with all operations of the batch.
 
-Rules of the file: parts of a pass may be scanned at the same time. What they
-share is made before and changed by none of them; what a part finds is its own
-until all are done, and is then joined in the order of the parts, which gives
-what one part would have found.
+For each block, a task records the *dirty* rows: those that an update or delete matches, or whose key an
+insert or upsert names. Matches on dirty rows are kept for `write.replay`; the other matches of reads go
+directly to the collectors.
+
+Invariants:
+
+- The tasks of a cycle may run concurrently. They share a `ScanContext` and write only their own output.
+- Merging the tasks in order gives the same output as a single task.
 """
 
 from __future__ import annotations
@@ -33,7 +37,7 @@ _JOINED_PAIRS_MAX = 4_096
 
 
 class Search(NamedTuple):
-    """What all parts of a pass look for; `slots` are the keys of the rows that the batch inserts."""
+    """What the tasks of a cycle share; `slots` holds the keys of the inserted and upserted rows."""
 
     groups: Sequence[Group]
     matcher: BatchMatcher
@@ -43,24 +47,18 @@ class Search(NamedTuple):
 
 
 class Part:
-    """What is found in some blocks.
-
-    Parameters
-    ----------
-    search : Search
-    found : Found
-        Of nothing yet.
+    """Scans one thread's share of a table's blocks.
 
     Attributes
     ----------
-    readers : Readers
-        What reads found in rows that no write touches.
-    origins : Origins
+    collectors : Collectors
+        The results of reads on clean rows.
+    dirty_rows : DirtyRows
         The rows that writes may change.
-    found : Found
-        What operations match among those rows at their stored values.
+    matches : DirtyMatches
+        The matches on those rows, at their stored values.
     slots, slot_images : list of ndarray of int64
-        Keys of incoming rows that stored rows have, and these rows' places in `origins`.
+        The key slots that match a stored row, and those rows' indices in `dirty_rows`.
     """
 
     def __init__(self, search: Search, found: Found) -> None:
@@ -72,7 +70,7 @@ class Part:
         self.slot_images: list[I64] = []
 
     def join(self, other: Part) -> None:
-        """Take over what a later part found."""
+        """Merge the output of a task that scanned later blocks."""
         first = self.origins.join(other.origins)
         self.found.join(other.found, first)
         self.readers.join(other.readers)
@@ -80,11 +78,11 @@ class Part:
         self.slot_images += [first + images for images in other.slot_images]
 
     def scan(self, blocks: Iterable[Block], cancelled: Cancelled | None = None) -> None:
-        """Match every block: gather the rows that writes may change, answer reads on the others."""
+        """Scan some blocks, checking for cancelled reads before each."""
         known: Collection[tuple[ProcessId, int]] = ()
         remaining = None
-        # Rows that are NULL or ERROR hold anything, on which arithmetic may complain in vain;
-        # what NumPy is told about that holds for one thread.
+        # NULL and ERROR rows hold arbitrary values, which would cause spurious warnings. NumPy's error state
+        # is per thread, so each task sets it.
         with np.errstate(all="ignore"):
             for block in blocks:
                 unwanted = known if cancelled is None else cancelled()
@@ -102,6 +100,7 @@ class Part:
         live, arc = block.live(), block.segment.arc
         if coverage is not None and (blind := coverage.skipped(arc)) is not None:
             wanted = both_valid(wanted, ~blind)
+        # Aggregates and limits take whole blocks or bitmaps, unless a scope needs a test per row.
         whole = condensed = None
         is_cut = coverage is not None and coverage.is_cut[arc]
         if matcher.is_condensed is not None and not is_cut:
@@ -115,6 +114,7 @@ class Part:
         dirty = self._find_dirty(block, writes)
         self._read(block, reads, dirty)
         if dirty is not None and (unpaired := [x for x in (whole, condensed) if x is not None]):
+            # Those reads still need pairs on the dirty rows, for the replay.
             for some in unpaired:
                 self._read(block, matcher.scan(block, some, both_valid(live, dirty)), dirty)
             live = both_valid(live, ~dirty)
@@ -145,6 +145,7 @@ class Part:
         for found in chunks:
             held.append(found)
             n_pairs += len(found.rows)
+            # Dirty rows must be known before reads are collected; match twice instead of buffering.
             if n_pairs > PIECE_PAIRS:
                 return matcher.scan(block, is_write, live), matcher.scan(
                     block, both_valid(wanted, ~is_write), live
@@ -161,7 +162,7 @@ class Part:
         return writes, reads
 
     def _find_dirty(self, block: Block, writes: Iterable[Matched]) -> Mask | None:
-        """Mark the rows that a write matches at their stored values, or whose key is named."""
+        """Record and return the block's dirty rows, or None if it has none."""
         dirty: Mask | None = None
         for found in writes:
             if dirty is None:
@@ -186,7 +187,7 @@ class Part:
         return dirty
 
     def _read(self, block: Block, reads: Iterable[Matched], dirty: Mask | None) -> None:
-        """Answer reads from the rows that no write touches, and leave the others to the replay."""
+        """Collect the in-scope matches of reads on clean rows, and keep those on dirty rows for replay."""
         coverage = self._search.coverage
         for found in reads:
             if coverage is not None:

@@ -18,7 +18,7 @@ from crescando.engine.storage.segment import Block
 from crescando.engine.storage.table import Table
 
 BYTES_MIN = 32 << 20
-"""The allowance of a cycle over a smaller table."""
+"""The minimum allowance of a cycle."""
 
 ENTRY_BYTES, VALUE_BYTES = 32, 8
 """The estimated size of a collected row or group, and of each of its values."""
@@ -30,7 +30,7 @@ BLOCK_ROWS_MIN = 1 << 12
 
 
 class Overflow(Exception):  # noqa: N818  # A signal to halve a batch, not a fault.
-    """The reads of a cycle hold too much memory together; nothing has been answered."""
+    """The reads of a cycle hold too much memory together; no result has been reported."""
 
 
 class MemoryGuard:
@@ -63,7 +63,7 @@ class MemoryGuard:
                 start, n_rows = stop, n_rows + stop - start
 
     def check(self, readers: Iterable[Reader], n_parts: int) -> None:
-        """Raise `Overflow` if one part of the scan exceeds its share."""
+        """Raise `MemoryExceeded` if one of `n_tasks` scan tasks exceeds its share."""
         if self._is_active and n_parts * sum(map(_held_bytes, readers)) > self._bytes_max:
             raise Overflow
 

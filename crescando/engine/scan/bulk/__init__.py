@@ -1,5 +1,5 @@
-"""Bulk loads, range snapshots and pinned reads.
+"""Bulk data movement, which runs outside scan cycles.
 
-Entry point: `staging`.
-Reading order: staging, publish, range_snapshot, pinned.
+`staging` and `publish` execute bulk loads, `range_snapshot` transfers key ranges between engines, and
+`pinned` reads pinned tables.
 """

@@ -1,10 +1,11 @@
-"""Tables pinned at one place of the order, and reads of them (extracts).
+"""Pin tables at one log position, and read them incrementally.
 
-Rules of the file: a pinned table is made of stills (see `engine.storage.segment`) and looks at nothing
-else, so that no later write, layout or compaction shows in it. A read finds its rows block
-by block, with the matching of the shared scan, and keeps which they are; then it
-gives them strip by strip, columns only, as long answers are given. So it is done in steps, and
-the scanning thread serves in between.
+A pinned read first matches the table one block per call and keeps only the row numbers. It then returns the
+rows in pages, ordered by sub-range: the *strips* of equal width into which its key range is divided. The scan
+thread can run cycles between any two calls.
+
+A pinned table consists only of copy-on-write segment snapshots, so later writes, range changes and
+compactions do not affect it.
 """
 
 from __future__ import annotations
@@ -37,23 +38,14 @@ from crescando.schema import TableSchema
 from crescando.types import KeyRange, Scope
 
 LOOK_ROWS = 1 << 16
-"""Rows that one step looks at."""
+"""The rows scanned per call."""
 
 
 Planner = Callable[[Shape, Table], Plan | Exception]
 
 
 class ScanPin:
-    """Some tables as they were; see `engine.base.PinnedTables`.
-
-    Parameters
-    ----------
-    tables : iterable of Table
-    arcs : sequence of KeyRange
-    planner : callable
-    evaluator : Evaluator
-    workers : Workers
-    """
+    """Snapshots of some tables at one log position; see `engine.base.PinnedTables`."""
 
     def __init__(
         self,
@@ -76,13 +68,13 @@ class ScanPin:
         self.schemas: tuple[TableSchema, ...] = tuple(table.schema for table in self._tables.values())
 
     def weigh(self, table: int, scope: Scope) -> tuple[int, int]:
-        """Give rows and bytes of some ranges; see `engine.base.PinnedTables.weigh`."""
+        """Return the row count and approximate bytes of some key ranges."""
         return self._tables[table].weigh(scope)
 
     def read(
         self, shape: Shape, parameters: tuple[Any, ...], key_range: KeyRange, n_strips: int
     ) -> ScanPinnedRead:
-        """Begin a read; see `engine.base.PinnedTables.read`."""
+        """Validate and start a read of one key range."""
         table = self._tables.get(shape.table)
         if table is None:
             raise StatementError(f"table {shape.table} is not pinned")
@@ -94,13 +86,13 @@ class ScanPin:
         return ScanPinnedRead(table, parts, plan, operation, n_strips, self._evaluator, self._workers)
 
     def close(self) -> None:
-        """Let go of the memory; see `engine.base.PinnedTables.close`."""
+        """Release the segment snapshots."""
         for still in self._stills:
             still.close()
         self._stills, self._tables = [], {}
 
     def array_bytes(self) -> dict[int, int]:
-        """Give what its rows take in each array, by the array's id."""
+        """Return the bytes retained in each array and dictionary, by object id."""
         kept: dict[int, int] = {}
         for still in self._stills:
             kept |= still.array_bytes()
@@ -111,21 +103,21 @@ class ScanPin:
 
 @dataclass(slots=True)
 class _Found:
-    """Which rows of one segment are wanted, strip by strip."""
+    """The matching rows of one segment, and the sub-range of each."""
 
     block: Block
     rows: list[I64] = field(default_factory=list)
     strips: list[I64] = field(default_factory=list)
     order: I64 = field(default_factory=lambda: np.zeros(0, np.int64))
-    """Rows of the segment: those of each strip together."""
+    """The row numbers, grouped by sub-range. Set by `finish`."""
     ends: I64 = field(default_factory=lambda: np.zeros(0, np.int64))
-    """Where each strip's rows end, behind a 0; shape (n_strips + 1,)."""
+    """The offsets of the sub-ranges in `order`, from 0 to its length."""
 
     def settle(self, n_strips: int) -> None:
-        """Sort what was found by strip, and within each as it is stored.
+        """Sort the rows by sub-range, then by row number.
 
-        Whoever goes on within a strip may have its rows found anew, by another path then: texts that
-        came to the live table meanwhile are in the same pool.
+        The order must be repeatable, since a read that resumes within a sub-range may be matched again. It
+        may then use another access path, because the live table adds strings to the shared dictionary.
         """
         none = np.zeros(0, np.int64)
         rows = np.concatenate([none, *self.rows])
@@ -135,7 +127,7 @@ class _Found:
             ordered = np.argsort(rows, kind="stable")
             rows, strips = rows[ordered], strips[ordered]
         self.ends = np.append(0, np.cumsum(np.bincount(strips, minlength=n_strips)))
-        # Few strips have short numbers, which are sorted in fewer passes.
+        # Radix sort needs fewer passes for 16-bit keys.
         kind = np.uint16 if n_strips <= 1 << 16 else np.int64
         self.order = rows if n_strips == 1 else rows[np.argsort(strips.astype(kind), kind="stable")]
 
@@ -143,18 +135,7 @@ class _Found:
 class ScanPinnedRead:
     """One read of a pinned table; see `engine.base.PinnedRead`.
 
-    Parameters
-    ----------
-    table : Table
-        Made of stills.
-    parts : sequence of (Segment, KeyRange)
-        Where its rows may be, and the arc that each segment lies in.
-    plan : Plan
-    operation : Operation
-        Its scope is one range.
-    n_strips : int
-    evaluator : Evaluator
-    workers : Workers
+    `parts` lists the segments to scan, each with its key range. The operation's scope is one key range.
     """
 
     def __init__(
@@ -196,7 +177,7 @@ class ScanPinnedRead:
         return Reader(self._group, self._table.key_ids, self._evaluator)
 
     def _weigh_row(self, shape: Shape) -> int:
-        """Give about what a row of the answer weighs."""
+        """Estimate the bytes of one result row."""
         weight = 0
         for projection in shape.projections:
             term = projection.term
@@ -210,16 +191,16 @@ class ScanPinnedRead:
 
     @property
     def n_bytes(self) -> int:
-        """What it keeps in memory; see `engine.base.PinnedRead.n_bytes`."""
+        """The memory taken by the row numbers."""
         return sum(
             found.order.nbytes + found.ends.nbytes + 2 * sum(rows.nbytes for rows in found.rows)
             for found in self._found
         )
 
-    # Finding.
+    # Matching.
 
     def look(self) -> bool:
-        """Look at some more rows; see `engine.base.PinnedRead.look`."""
+        """Scan one more block; return True once matching is complete."""
         if self._left:
             with np.errstate(all="ignore"):
                 self._look_at(*self._left.popleft())
@@ -249,16 +230,16 @@ class ScanPinnedRead:
                 rows = rows[~bad]
             found.rows.append(rows + block.start)
             if self._n_strips == 1:
-                # The width may be more than a position can be.
+                # The width of the whole ring does not fit a uint64.
                 found.strips.append(np.zeros(len(rows), np.int64))
                 continue
             at = block.positions(rows) - np.uint64(self._range.low)
             found.strips.append((at // np.uint64(self._width)).astype(np.int64))
 
-    # Giving.
+    # Paging.
 
     def give(self, strip: int, offset: int, bytes_max: int) -> Strips | ReadFault:
-        """Give rows from a place on; see `engine.base.PinnedRead.give`."""
+        """Return about `bytes_max` of rows, starting at an offset within a sub-range."""
         if self._fault is not None:
             return self._fault
         n_rows_max = max(bytes_max // self._row_bytes, 1)
@@ -267,7 +248,7 @@ class ScanPinnedRead:
             pieces, fault = self._answer(chosen)
             is_long = len(pieces) > 1 if fault is None else not fault.key
             if is_long and n_rows_max > 1:
-                # Their texts are longer than those of most, or so many rows have the same long one.
+                # These rows have unusually long strings, or many of them share a long one.
                 n_rows_max //= 2
                 continue
             if fault is not None:
@@ -279,7 +260,10 @@ class ScanPinnedRead:
     def _choose(
         self, strip: int, offset: int, n_rows_max: int
     ) -> tuple[list[tuple[Block, I64]], tuple[int, int]]:
-        """Give the rows of whole strips, or some of one that is begun or too large; and the place behind."""
+        """Return the rows of the next page, and the (sub-range, offset) that follows it.
+
+        A page holds whole sub-ranges, or part of one that is too large or already begun.
+        """
         ends = sum((found.ends for found in self._found), np.zeros(self._n_strips + 1, np.int64))
         last = int(np.searchsorted(ends, int(ends[strip]) + n_rows_max, "right")) - 1
         if not offset and last > strip:
@@ -291,7 +275,7 @@ class ScanPinnedRead:
         return self._between(strip, strip + 1, offset, n_rows_max), after
 
     def _between(self, strip: int, last: int, skipped: int, wanted: int) -> list[tuple[Block, I64]]:
-        """Give so many rows of some strips, segment by segment, without the first ones."""
+        """Return up to `limit` rows of sub-ranges ``first:last`` by segment, after skipping `offset` rows."""
         chosen: list[tuple[Block, I64]] = []
         for found in self._found:
             rows = found.order[int(found.ends[strip]) : int(found.ends[last])]

@@ -1,9 +1,10 @@
-"""Hidden rows become visible, all at once.
+"""Commit a bulk load: make its staged rows visible atomically.
 
-Rules of the file: the outcome is that of executing the rows one by one, in the order of partitions,
-chunks and rows, and is worked out key by key for all keys together: the rows of a key that
-decide it are *chosen*, the others only counted. Segments of new rows are hung over to the
-table as they are; nothing here is done row by row.
+The outcome equals applying the rows one at a time in partition, chunk and row order, but is computed for all
+keys at once. For each key, one *chosen* row (the first or the last) determines the stored values, and the
+others are only counted. Large segments of new rows are attached to the table without copying.
+
+`staging` calls either `commit`, or `seal` and later `publish` if conflicts must fail the load.
 """
 
 from __future__ import annotations
@@ -34,34 +35,34 @@ from crescando.engine.write_results import Rejection
 from crescando.types import KeyRange
 
 BLOCK_ROWS = 1 << 18
-"""Visible rows are looked at in so many at a time."""
+"""The block size for joining visible rows with staged keys."""
 
 _AGAIN = {
     LoadWrite.INSERT: LoadCount.REPLACED,
     LoadWrite.UPSERT: LoadCount.UPDATED,
     LoadWrite.OVERWRITE: LoadCount.REPLACED,
 }
-"""What a row does whose key is there, if it is not kept."""
+"""How a staged row is counted when it overwrites an existing key."""
 
 
 class Shares(StepCounts):
-    """The counts of one load step, added an array at a time."""
+    """The row counts of one load step, by category and key range."""
 
     def __init__(self, ranges: tuple[KeyRange, ...]) -> None:
         super().__init__(ranges)
         self._failures = Failures()
 
     def add(self, count: LoadCount, arcs: I64) -> None:
-        """Count rows by the arcs they lie in."""
+        """Count rows, given the key range index of each."""
         self._affected[count] += np.bincount(arcs, minlength=len(self._ranges))
 
     def add_segments(self, count: LoadCount, rows: Holding) -> None:
-        """Count all living rows."""
+        """Count all live rows of some segments."""
         for segment in rows.all_segments():
             self._affected[count, segment.arc] += segment.n_rows - segment.n_dead
 
     def reject(self, count: LoadCount, arcs: I64, keys: Sequence[Value], causes: Errors) -> None:
-        """Count rows as rejected."""
+        """Count rows as rejected, and keep the smallest failing key of each key range."""
         if len(arcs):
             self._failures.add(int(count) * len(self._ranges) + arcs, keys, causes)
 
@@ -73,12 +74,7 @@ class Shares(StepCounts):
 
 
 class _Staged:
-    """The living hidden rows of a load, end to end.
-
-    Attributes
-    ----------
-    arc : ndarray of int64, shape (n_rows,)
-    """
+    """The live staged rows of a load, numbered consecutively across its segments."""
 
     def __init__(self, hidden: Hidden) -> None:
         self._types, self._pools = hidden.types, hidden.pools
@@ -90,7 +86,7 @@ class _Staged:
         self.arc: I64 = np.repeat(arcs, np.diff(self._starts))
 
     def column(self, column_id: int) -> Value:
-        """Give a column of all rows."""
+        """Return a column of all rows."""
         values = []
         for segment, rows in zip(self._segments, self._rows, strict=True):
             mask = segment.valid.get(column_id)
@@ -110,7 +106,7 @@ class _Staged:
         return np.concatenate([x.position[rows] for x, rows in zip(self._segments, self._rows, strict=True)])
 
     def keep(self, kept: Mask) -> None:
-        """Let some rows go; what else is known of them stays as it was."""
+        """Delete the other rows from their segments. The numbering of the rows does not change."""
         for segment, rows, start in zip(self._segments, self._rows, self._starts.tolist(), strict=False):
             gone = rows[~kept[start : start + len(rows)]]
             if len(gone):
@@ -118,21 +114,14 @@ class _Staged:
 
 
 class _Keys:
-    """The distinct keys of hidden rows, and for each the row that is chosen.
-
-    Parameters
-    ----------
-    table : Table
-    staged : _Staged
-    is_first : bool
-        Whether the first row of a key is chosen; otherwise the last.
+    """The distinct keys of the staged rows, and the chosen row of each: its first or else its last.
 
     Attributes
     ----------
     of_row : ndarray of int64, shape (n_rows,)
-        The key of each row.
+        The key number of each staged row.
     chosen : ndarray of int64, shape (n_keys,)
-        Rows.
+        The chosen row of each key.
     """
 
     def __init__(self, table: Table, staged: _Staged, *, is_first: bool) -> None:
@@ -161,18 +150,17 @@ class _Keys:
 
     @property
     def n_keys(self) -> int:
-        """How many there are."""
         return len(self.chosen)
 
     @property
     def is_chosen(self) -> Mask:
-        """Which rows are; shape (n_rows,)."""
+        """Whether each staged row is the chosen row of its key."""
         chosen = np.zeros(len(self.of_row), np.bool_)
         chosen[self.chosen] = True
         return chosen
 
     def index(self) -> KeyIndex:
-        """Index them."""
+        """Build an index of the distinct keys."""
         keys = self.values
         if self.has_duplicates:
             keys = [value.take(self.chosen) for value in keys]
@@ -181,11 +169,11 @@ class _Keys:
 
 
 _Met = list[tuple[Segment, I64, I64]]
-"""Visible rows of a segment, and the keys that they have."""
+"""Per block: its segment, the visible rows that have a staged key, and their key numbers."""
 
 
 def drop_losers(hidden: Hidden, winners: Iterable[tuple[int, int]]) -> None:
-    """Let go of the rows of all attempts but some."""
+    """Delete the staged rows of every (partition, attempt) that is not among `winners`."""
     parts = np.array(sorted(part_of(*winner) for winner in winners), np.int64)
     for segment in hidden.all_segments():
         part = segment.data[STAGED_PART][: segment.n_rows]
@@ -197,7 +185,7 @@ def drop_losers(hidden: Hidden, winners: Iterable[tuple[int, int]]) -> None:
 
 
 def seal(table: Table, hidden: Hidden, shares: Shares) -> None:
-    """Reserve the keys of hidden rows, and drop and tell those that clash."""
+    """Reserve the staged keys against other inserts; reject and drop the rows that conflict."""
     if _may_conflict(table, hidden):
         staged = _Staged(hidden)
         keys = _Keys(table, staged, is_first=True)
@@ -216,13 +204,13 @@ def seal(table: Table, hidden: Hidden, shares: Shares) -> None:
 
 
 def publish(table: Table, hidden: Hidden, shares: Shares) -> None:
-    """Show rows whose keys were reserved."""
+    """Make the rows of a sealed load visible. Their keys are reserved, so none can conflict."""
     shares.add_segments(LoadCount.INSERTED, hidden)
     _hang_over(table, hidden)
 
 
 def show(table: Table, hidden: Hidden, begin: Begin, shares: Shares) -> None:
-    """Show the rows of a load, or do with them what they are for; `hidden` is not used any more."""
+    """Apply the staged rows according to the load's write mode and conflict rule, consuming them."""
     if begin.write is LoadWrite.OVERWRITE:
         shares.add_segments(LoadCount.DELETED, table)
         for arc in table.segments:
@@ -266,7 +254,7 @@ def _show_keyed(table: Table, hidden: Hidden, staged: _Staged, begin: Begin, sha
         causes[there] = 0
     rejected = causes[keys.of_row]
     _reject(LoadCount.INSERTED, rejected, staged, keys, shares)
-    # Of each key that is not rejected: whether its row is there before, and what all others do.
+    # All rows of a key but the chosen one count as if that key already existed.
     is_there, is_chosen, counts = there[keys.of_row], keys.is_chosen, rejected == 0
     if brings:
         shares.add(LoadCount.INSERTED, staged.arc[counts & is_chosen & ~is_there])
@@ -298,7 +286,7 @@ def _reject(count: LoadCount, causes: Errors, staged: _Staged, keys: _Keys, shar
 
 
 def _has_equal(words: Sequence[I64]) -> bool:
-    """Say whether two rows may have the same words."""
+    """Whether two rows may have equal keys. Only single-column keys are actually checked."""
     if len(words) > 1:
         return True
     ordered = np.sort(words[0])
@@ -306,7 +294,7 @@ def _has_equal(words: Sequence[I64]) -> bool:
 
 
 def _meet(table: Table, index: KeyIndex) -> _Met:
-    """Find the visible rows that have one of some keys."""
+    """Return the visible rows whose keys are in an index."""
     found: _Met = []
     for block in table.blocks(BLOCK_ROWS):
         rows, keys = index.find(block)
@@ -316,7 +304,7 @@ def _meet(table: Table, index: KeyIndex) -> _Met:
 
 
 def _reserved(table: Table, index: KeyIndex) -> I64:
-    """Give those of some keys that loads have reserved."""
+    """Return the numbers of the indexed keys that sealed loads have reserved."""
     return np.concatenate(
         [np.zeros(0, np.int64), *(index.find(block)[1] for block in table.reserved_blocks())]
     )
@@ -328,7 +316,7 @@ def _kill(met: _Met) -> None:
 
 
 def _update(table: Table, staged: _Staged, keys: _Keys, met: _Met, begin: Begin) -> None:
-    """Put what the chosen rows give into the visible rows of their keys."""
+    """Copy the non-key columns of the chosen rows into the visible rows with the same keys."""
     for column_id in begin.columns if met else ():
         if column_id in table.key_ids:
             continue
@@ -339,7 +327,7 @@ def _update(table: Table, staged: _Staged, keys: _Keys, met: _Met, begin: Begin)
 
 
 def _hang_over(table: Table, hidden: Hidden) -> None:
-    """Put hidden rows into the table: large segments as they are, others copied behind what is there."""
+    """Move the staged rows into the table: attach large segments, and copy the rows of small ones."""
     for arc, (visible, segments) in enumerate(zip(table.segments, hidden.segments, strict=True)):
         for segment in segments:
             n_rows = segment.n_rows - segment.n_dead
@@ -356,6 +344,6 @@ def _hang_over(table: Table, hidden: Hidden) -> None:
             else:
                 if segment.is_sparse:
                     segment.compact()
-                # The last one is filled up, whoever comes.
+                # Keep the last segment last, since appended rows go there.
                 visible.insert(max(len(visible) - 1, 0), segment)
         segments.clear()

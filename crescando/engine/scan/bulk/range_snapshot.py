@@ -1,10 +1,12 @@
-"""Images of ring ranges, and the pieces in which they travel (partial live migration, RB13 §6.4).
+"""Snapshot key ranges and transfer them to another engine in chunks (live migration, RB13 §6.4).
 
-Rules of the file: an image shares the arrays of the segments it was taken of
-(see `engine.storage.segment`) and looks at nothing else, so that whatever becomes of the
-tables, a piece is the same whenever it is asked for. Where it is cut is settled
-when it is taken, by counting rows; only where texts are of very different lengths
-they are weighed. A piece has the texts that its rows use, each once.
+Invariants:
+
+- A snapshot reads only copy-on-write segment snapshots, and its chunk boundaries are fixed when it is taken.
+  A chunk is therefore identical whenever it is requested, so a transfer can resume.
+- A chunk carries each string that its rows use once.
+
+Boundaries are chosen by row count. Strings are measured only if their lengths are heavily skewed.
 """
 
 from __future__ import annotations
@@ -33,17 +35,17 @@ from crescando.schema import TableSchema
 from crescando.types import Scope
 
 PIECE_BYTES = 1 << 20
-"""About what a piece weighs."""
+"""The target size of a chunk."""
 
 UNEVEN = 4
-"""A piece may weigh so many times as much, if the texts of some rows are longer than those of most."""
+"""A chunk is split once its strings exceed this multiple of `CHUNK_BYTES`."""
 
 CHUNK_ROWS = 1 << 10
-"""Rows are counted in so many at a time, to find where to cut."""
+"""The most rows that are counted as one unit when choosing chunk boundaries."""
 
 
 class _Run(NamedTuple):
-    """Rows of a still, some of which may be dead, or outside the scope if there is one."""
+    """Consecutive rows of a segment snapshot, including any that are deleted or outside `scope`."""
 
     still: Still
     start: int
@@ -52,21 +54,14 @@ class _Run(NamedTuple):
 
     @property
     def extract(self) -> Extract:
-        """The rows that live and lie in the scope."""
+        """The live rows within the scope."""
         return extract(self.still, self.scope, self.start, self.stop)
 
 
 class RowsImage:
-    """The rows of a table in some ring ranges, visible ones or those that a load has staged, as they were.
+    """A snapshot of one table's rows within a scope, divided into chunks.
 
-    Parameters
-    ----------
-    schema : TableSchema
-    rows : Holding
-        The table's own.
-    scope : Scope
-    load : str
-        By which load they are staged; empty if they are visible.
+    It holds the visible rows or, if `load` is given, the rows staged by that load.
     """
 
     def __init__(self, schema: TableSchema, rows: Holding, scope: Scope, load: str = "") -> None:
@@ -77,18 +72,18 @@ class RowsImage:
         self.stills = [still for still, _ in chosen]
         self.n_rows = 0
         plain = 8 + sum(PHYSICAL[kind].itemsize + 1 for _, kind in self._types)
-        # Of few texts each comes but once in a piece, however many of its rows have it.
+        # A chunk carries each string once, so a small dictionary costs less per row.
         texts = (pool.text_bytes // max(len(pool), PIECE_BYTES // plain) for pool in self._pools.values())
         self._row_bytes = plain + sum(texts)
         self.pieces = self._cut(chosen)
 
     @property
     def n_bytes(self) -> int:
-        """What all pieces weigh, about."""
+        """The approximate size of all chunks."""
         return self.n_rows * self._row_bytes
 
     def _cut(self, chosen: Sequence[tuple[Still, Scope | None]]) -> list[list[_Run]]:
-        """Share out the rows to pieces, and count them."""
+        """Divide the rows into chunks, and count them in `n_rows`."""
         n_rows_max = max(PIECE_BYTES // self._row_bytes, 1)
         pieces: list[list[_Run]] = []
         room = 0
@@ -111,7 +106,7 @@ class RowsImage:
         return [each for piece in pieces for each in self._evened(piece, uneven)]
 
     def _evened(self, runs: list[_Run], uneven: list[int]) -> Iterator[list[_Run]]:
-        """Cut a piece in halves until its texts weigh little enough."""
+        """Halve a chunk recursively until its strings are within the size limit."""
         extracts = [run.extract for run in runs]
         n_rows = sum(each.n_rows for each in extracts)
         if n_rows <= 1 or sum(self._text_bytes(i, extracts) for i in uneven) <= UNEVEN * PIECE_BYTES:
@@ -140,7 +135,7 @@ class RowsImage:
         return pool.bytes_of(used)
 
     def piece(self, index: int) -> Piece:
-        """Give some of the rows."""
+        """Build a chunk, with its strings recoded to a dictionary of its own."""
         extracts = [run.extract for run in self.pieces[index]]
         position = np.empty(sum(each.n_rows for each in extracts), np.uint64)
         start = 0
@@ -164,13 +159,9 @@ class RowsImage:
 
 
 class ScanImage:
-    """The rows of some ring ranges as they were; see `engine.base.Image`.
+    """A snapshot of all tables within a scope; see `engine.base.Image`.
 
-    Parameters
-    ----------
-    tables : iterable of Table
-    scope : Scope
-    records : LoadRecords
+    The load records, if there are any, form the first chunk.
     """
 
     def __init__(self, tables: Iterable[Table], scope: Scope, records: LoadRecords) -> None:
@@ -187,7 +178,7 @@ class ScanImage:
         self._is_closed = False
 
     def piece(self, index: int) -> Piece:
-        """Give some of the rows; see `engine.base.Image.piece`."""
+        """Return a chunk by its number."""
         if not 0 <= index < self.n_pieces or self._is_closed:
             raise InvariantError(
                 f"cannot read chunk {index} of {self.n_pieces}: out of range, or the snapshot is closed"
@@ -199,7 +190,7 @@ class ScanImage:
         return self._tables[table].piece(index - int(self._firsts[table]))
 
     def close(self) -> None:
-        """Let go of the memory; see `engine.base.Image.close`."""
+        """Release the segment snapshots."""
         for table in self._tables:
             for still in table.stills:
                 still.close()
@@ -207,7 +198,7 @@ class ScanImage:
         self._is_closed = True
 
     def array_bytes(self) -> dict[int, int]:
-        """Give what its rows take in each array, by the array's id."""
+        """Return the bytes retained in each array, by object id."""
         kept: dict[int, int] = {}
         for table in self._tables:
             for still in table.stills:
@@ -216,12 +207,12 @@ class ScanImage:
 
 
 def take_in(table: Table, piece: Piece) -> None:
-    """Add the rows of a piece to a table.
+    """Add the rows of a received chunk to a table, or to the staged rows of one of its loads.
 
     Raises
     ------
     InvariantError
-        If it does not fit the schema, has rows outside the table's arcs, or is of a load that is not known.
+        If the chunk does not fit the schema or the table's key ranges, or its load is not open.
     """
     schema = table.schema
     target: Holding = table
@@ -244,7 +235,7 @@ def take_in(table: Table, piece: Piece) -> None:
 
 
 def _chunks(still: Still, scope: Scope | None, n_rows: int) -> Iterator[tuple[int, int, int]]:
-    """Give stretches of about so many rows, and how many rows of each live and lie in a scope."""
+    """Yield (start, stop, live rows in scope) for each slice of `n_rows` rows."""
     bounds = [*range(0, still.n_rows, n_rows), still.n_rows]
     inside = still.inside(scope, 0, still.n_rows)
     counts = np.diff(bounds) if inside is None else np.add.reduceat(inside, bounds[:-1], dtype=np.int64)
@@ -253,7 +244,7 @@ def _chunks(still: Still, scope: Scope | None, n_rows: int) -> Iterator[tuple[in
 
 
 def _is_uneven(pool: Pool, n_rows: int) -> bool:
-    """Say whether some texts are so long that so many rows may weigh much more than most do."""
+    """Whether a few long strings could make a chunk of `n_rows` rows far larger than average."""
     most = UNEVEN * PIECE_BYTES // 2
     if pool.longest * n_rows <= most or pool.text_bytes <= most:
         return False

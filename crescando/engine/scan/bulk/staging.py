@@ -1,4 +1,8 @@
-"""Loads in the scan engine: staged rows are kept in segments that scans do not see until the commit."""
+"""Execute the steps of bulk loads in the scan engine.
+
+Staged rows are validated and encoded on arrival, and kept in segments that scans do not see. The `publish`
+module makes them visible.
+"""
 
 from __future__ import annotations
 
@@ -37,7 +41,7 @@ from crescando.types import KeyRange
 
 
 class Loads(LoadExecutor[Table, Shares]):
-    """The loads of one scan engine."""
+    """The open loads of one scan engine. `LoadExecutor` tracks their state and calls these methods."""
 
     def __init__(self, tables: dict[int, Table]) -> None:
         super().__init__(tables, Shares)

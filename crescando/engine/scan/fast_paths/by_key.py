@@ -42,11 +42,11 @@ _STATEMENTS_MAX = 4_096
 
 _Place = tuple[Segment, int]
 _Outcome = tuple[Rows | Written, bool] | None
-"""The result and whether a stored row changed; None, with no row changed, defers to the cycle."""
+"""The result and whether a stored row changed; or None, having changed no row, if a cycle is needed."""
 
 
 class Direct:
-    """The executor of small key-only batches."""
+    """Executes small batches of primary-key operations, and caches a prepared statement per shape."""
 
     def __init__(self, evaluator: Evaluator) -> None:
         self._evaluator = evaluator
@@ -271,7 +271,7 @@ def _output(table: Table, column: int, place: _Place | None) -> Column:
 
 
 def _written(table: Table, operation: Operation, arc: int) -> Written:
-    """Report one affected row in a key range, or none if `arc` is -1."""
+    """Report one affected row in a key range, or none if `range_index` is -1."""
     cells = np.zeros(3 + len(table.arcs), np.int64)
     cells[0], cells[1] = operation.number, operation.position
     if arc >= 0:

@@ -1,4 +1,4 @@
-"""Answer a selective read that is alone in its batch, without the fixed cost of a cycle.
+"""Execute a selective read that is alone in its batch, without the fixed cost of a cycle.
 
 Only plain columns and comparisons qualify, so no row can fail. Invalid parameters, partly covered
 key ranges and large results are left to the cycle.
@@ -31,13 +31,13 @@ ROWS_MAX = 4_096
 _ONLY: I64 = np.zeros(1, np.int64)
 
 _Test = tuple[int, int, int, int]
-"""The number of sampled rows that pass, a column, and a closed interval of its keys."""
+"""A comparison as (sampled rows that pass, column id, lowest key, highest key)."""
 
 _Found = list[tuple[Block, I64]]
 
 
 def qualifies(plan: Plan, table: Table) -> bool:
-    """Whether `read_alone` may be tried. Larger tables need the cycle's threads and cancellation."""
+    """Whether `try_read` may be called. Larger tables need the cycle's threads and cancellation."""
     shape = plan.shape
     return (
         plan.is_read

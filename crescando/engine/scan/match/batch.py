@@ -1,4 +1,4 @@
-"""Match rows with all operations of a batch, which are identified by their place in it.
+"""Match rows with all operations of a batch, which are identified by their batch index.
 
 Primary keys are located without a scan, and plain comparisons of all shapes share one table. A shape has
 its own `Matcher` only if it needs another kind of index, or has enough operations to pay for one.
@@ -46,15 +46,15 @@ BITMAP_BITS = 1 << 25
 
 
 class BatchMatcher:
-    """The predicates of one cycle.
+    """Routes each group of a cycle to a matching method, and matches blocks and row images.
 
     Attributes
     ----------
-    whole : list of int
+    unfiltered : list of int
         The groups that aggregate or limit all rows, and so can consume blocks instead of pairs.
     is_write : ndarray of bool, shape (n_operations,), or None
         The updates and deletes, if there are any.
-    is_condensed : ndarray of bool, shape (n_operations,), or None
+    uses_bitmaps : ndarray of bool, shape (n_operations,), or None
         The other reads that aggregate or limit many rows, if there are any; see `select`.
     """
 
@@ -114,6 +114,7 @@ class BatchMatcher:
         self.is_condensed = condensed if condensed.any() else None
 
     def _route(self, index: int, group: Group, is_read_only: bool) -> None:
+        """Assign a group to key lookups, the query sets, its own matcher or the comparison table."""
         plan = group.plan
         located = locate_group(self._table, group) if plan.fixes_key else None
         if located is not None:
@@ -181,7 +182,7 @@ class BatchMatcher:
         return n_looks + (self._comparisons.cost(self._scanned) if self._comparisons else 0)
 
     def block_rows(self, *, with_whole: bool) -> int:
-        """Return the block size; `with_whole` if the `whole` groups may have to form pairs."""
+        """Return the block size; `with_unfiltered` if the `unfiltered` groups may have to form pairs."""
         sizes = [m.block_rows for i, m in self._scanning.items() if with_whole or i not in self.whole]
         if self._undecided:
             sizes.append(self._sets.block_rows)
@@ -242,7 +243,7 @@ class BatchMatcher:
                     yield self._placed(index, found)
 
     def select(self, block: Block, wanted: Mask, visible: Mask | None) -> Iterator[Bitmaps | Matched]:
-        """Like `scan` for operations in `is_condensed`, but yield bitmaps wherever no row can fail."""
+        """Like `scan` for operations in `uses_bitmaps`, but yield bitmaps wherever no row can fail."""
         tabled = wanted if self._in_sets is None else wanted & ~self._in_sets
         if self._comparisons is not None and tabled.any():
             yield from self._comparisons.select(block, tabled, visible)
@@ -261,7 +262,7 @@ class BatchMatcher:
                     yield self._placed(index, matched)
 
     def rematch(self, source: Source, indices: Sequence[int], start: int, stop: int) -> Iterator[Matched]:
-        """Yield the matches on row images of some groups' operations at places ``start:stop``."""
+        """Yield the matches on row images of some groups' operations at batch indices ``start:stop``."""
         if self._comparisons is not None:
             if self._comparisons.is_stale:
                 self._comparisons = Comparisons(self._table, self._tabled, self._n_operations, self._sample)

@@ -1,4 +1,8 @@
-"""The matches of some operations on a block, as one bit per operation and row."""
+"""The matches of some operations on a block, as one bit per operation and row.
+
+The comparison table and the query sets produce bitmaps. Aggregates and limits consume them directly, which
+avoids listing every matching row.
+"""
 
 from __future__ import annotations
 
@@ -18,7 +22,7 @@ from crescando.engine.scan.match.matcher import Matched
 from crescando.engine.storage.segment import Block
 
 OPERATIONS_MAX = 256
-"""Operations whose bitmaps are held at once."""
+"""The most operations whose bitmaps are held at once."""
 
 
 @dataclass(slots=True)
@@ -36,7 +40,7 @@ class Bitmaps:
         return Bitmaps(self.operations[some], self.words[some], self.counts[some])
 
     def pieces(self, block: Block, n_rows: int) -> Iterator[tuple[Block, Bitmaps]]:
-        """Divide a block and its bitmaps into pieces of about `n_rows` rows."""
+        """Split a block and its bitmaps into sub-blocks of about `n_rows` rows."""
         step = max(n_rows // 64, 1)
         if step >= self.words.shape[1]:
             yield block, self
@@ -58,7 +62,7 @@ class Bitmaps:
         return aligned
 
     def pairs(self) -> Iterator[Matched]:
-        """Yield the matches as pairs, in pieces."""
+        """Yield the matches as (row, operation) pairs, in chunks of bounded size."""
         for start, stop in cut(self.counts) if self.counts.any() else ():
             counts = self.counts[start:stop]
             rows = kernels.selected(list_rows)(self.words[start:stop], counts)

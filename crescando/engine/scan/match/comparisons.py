@@ -53,7 +53,12 @@ _BASE_MAX = 1 << 62
 
 
 class Comparisons:
-    """The `Plan.comparisons` of some groups; operations are identified by their place in the batch."""
+    """The `Plan.comparisons` of some groups, with operations identified by their batch index.
+
+    Each entry is (slot, low, high, opcode): a closed interval of keys for the column in that slot. An
+    operation's entries are consecutive, and the most selective one *leads*. Operations with an empty interval
+    are dropped.
+    """
 
     def __init__(self, table: Table, groups: Sequence[Group], n_operations: int, sample: Sample) -> None:
         self._table = table

@@ -1,11 +1,11 @@
-"""Several columns joined as one: equalities, perhaps with a range beside them.
+"""Index the constants of several columns as one key: equalities, and optionally one range.
 
-Rules of the file: each row gets one number made of the keys of all columns, of a
-range only the bucket in which its key lies; an operation is posted to the few
-buckets that its range meets, and the range itself is checked on the pairs. The
-number is exact where the constants leave room for that: each column is a digit,
-and a row whose key no constant has is nobody's. Elsewhere keys are mixed into a
-hash, and what only looks alike is dropped.
+The keys of a row's columns are combined into one integer. If the constants span few enough values, this is an
+exact mixed-radix number with a digit per column, and a row outside that span matches nothing. Otherwise it is
+a hash, and the candidates are verified.
+
+The range column contributes only the bucket of its key. An operation is entered under each bucket that its
+range overlaps, and the exact range is checked on the candidates.
 """
 
 from __future__ import annotations
@@ -23,22 +23,21 @@ from crescando.engine.kernels.probing import append_digit, fold, within
 from crescando.engine.scan.match.index import Pairs, PointIndex, RangedPointIndex
 
 _BUCKETS_PER_OPERATION = 4
-"""Buckets are made wide enough that an operation's range meets so many at most, on average."""
+"""Buckets are widened until a range overlaps at most this many, on average."""
 
 _NARROW_MAX = (1 << 31) - 1
-"""Smaller numbers take four bytes."""
+"""Combined keys up to this value are stored as int32."""
 
 
 class CompositeIndex:
-    """Closed intervals of several keys, each of which must hold.
+    """Finds the operations whose intervals contain a row's key in every column.
 
     Parameters
     ----------
     bounds : sequence of (ndarray of int64, ndarray of int64), shape (n_operations,)
-        Of each part, low and high; equal but for the last part, if `has_range`.
+        Per column, the closed intervals (low, high). All are points, except the last if `has_range`.
     operations : ndarray of int64
-        Those to be indexed, of which no interval is empty.
-    has_range : bool
+        The operations to index; none may have an empty interval.
     """
 
     def __init__(self, bounds: Sequence[tuple[I64, I64]], operations: I64, has_range: bool) -> None:
@@ -67,7 +66,7 @@ class CompositeIndex:
             self._index = PointIndex(numbers, owners)
 
     def _numbers(self, keys: Sequence[NDArray[Any]], shifts: Sequence[int]) -> NDArray[Any]:
-        """Give one number for the keys of each row."""
+        """Return the combined key of each row."""
         n = len(keys[0])
         if not self._is_exact:
             mixed = np.zeros(n, np.uint64)
@@ -80,13 +79,7 @@ class CompositeIndex:
         return into
 
     def probe(self, keys: Sequence[NDArray[Any]]) -> Iterator[Pairs]:
-        """Give the pairs whose keys all lie in the operation's intervals, in pieces.
-
-        Parameters
-        ----------
-        keys : sequence of ndarray, shape (n,)
-            Part by part.
-        """
+        """Yield the matching (row, operation) pairs in chunks, given one key array per column."""
         numbers = self._numbers(keys, self._shifts)
         if isinstance(self._index, RangedPointIndex):
             pairs = self._index.probe_both(numbers, keys[-1])
@@ -101,7 +94,7 @@ class CompositeIndex:
     def _proven(
         self, pairs: Iterator[Pairs], keys: Sequence[NDArray[Any]], unproven: Sequence[int]
     ) -> Iterator[Pairs]:
-        """Drop what only looks alike."""
+        """Remove the pairs that are hash collisions."""
         for rows, operations in pairs:
             inside: Mask = np.ones(len(rows), np.bool_)
             for part in unproven:
@@ -111,11 +104,11 @@ class CompositeIndex:
 
 
 def _bucket_shift(low: I64, high: I64) -> int:
-    """Choose how many bits of a range's keys a bucket leaves out."""
+    """Return the base-2 logarithm of the bucket width for some ranges."""
     if len(low) == 0:
         return 0
     widths = (high.view(np.uint64) - low.view(np.uint64)).astype(np.float64) + 1.0
-    # All of int64 has a width of 65 bits; no key is shifted by as many as it has.
+    # The full int64 range has a 65-bit width, but a shift must stay below 64.
     shift = min(max(int(np.median(widths)).bit_length() - 1, 0), 63)
     while shift < 63 and float(np.ldexp(widths, -shift).sum()) > (_BUCKETS_PER_OPERATION - 1) * len(low):
         shift += 1

@@ -1,11 +1,10 @@
-"""Join a computed term with the constants of operations, as if it were a column.
+"""The access path for ``expression <op> constant``: index the expression's value like a column.
 
-Rules of the file: the term is computed once per block for all operations that
-share it, and its values are joined with their constants. A term may itself
-have constants (``fare + tax * ?``); it is computed once for each combination of
-them, as long as these are few. Rows on which the term is an ERROR are
-candidates of every operation, with the whole predicate to be checked, since
-another conjunct may still decide.
+The expression is evaluated once per block for all operations that share it. If it has parameters of its own,
+as in ``fare + tax * ?``, it is evaluated once per *variant*: a distinct combination of their values.
+
+A row on which the expression is an ERROR is a candidate for every operation of the variant, and is checked
+against the whole predicate, since another conjunct may still exclude it.
 """
 
 from __future__ import annotations
@@ -28,28 +27,21 @@ from crescando.engine.statement.shape import Parameter, Term
 from crescando.engine.validate import parameters_in
 
 VARIANTS_MAX = 16
-"""So many combinations of a term's own constants are computed; for more, operations go one by one."""
+"""The most variants for which this access path is used."""
 
 
 @dataclass(frozen=True, slots=True)
 class _Variant:
-    """The operations whose term has the same constants; any of them stands for all."""
+    """The operations whose expression has the same constants, and the index of their comparisons."""
 
     operations: I64
     index: Index
 
 
 class ComputedJoin:
-    """Some operations' constants, indexed by a computed term.
+    """An index of some operations' constants, probed with the values of an expression.
 
-    Parameters
-    ----------
-    access : Computed
-    constants : Constants
-        Of the whole group.
-    operations : ndarray of int64
-        Which operations of the group to index.
-    evaluator : Evaluator
+    `constants` covers the whole group; `operations` selects the members to index.
     """
 
     def __init__(self, access: Computed, constants: Constants, operations: I64, evaluator: Evaluator) -> None:
@@ -68,18 +60,11 @@ class ComputedJoin:
             self._variants.append(_Variant(some, index))
 
     def probe(self, source: Source, rows: I64 | None) -> Iterator[Pairs]:
-        """Give candidate pairs of the rows of a source, in pieces; see `candidates`."""
+        """Like `candidates`, but yield only the pairs."""
         return ((at, operations) for at, operations, _ in self.candidates(source, rows))
 
     def candidates(self, source: Source, rows: I64 | None) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
-        """Give candidate pairs and the conjuncts that they have yet to pass, in pieces.
-
-        Parameters
-        ----------
-        source : Source
-        rows : ndarray of int64 or None
-            The rows to look at; None for all.
-        """
+        """Yield chunks of (rows, operations, conjuncts left to check) for `rows`, or all rows if None."""
         for variant in self._variants:
             stand_in = int(variant.operations[0])
             frame = Frame(source, self._constants, rows, stand_in, self._evaluator)
@@ -100,14 +85,14 @@ class ComputedJoin:
 
 
 def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
-    """Give the operations by the constants that a term has in them, each list ascending."""
+    """Partition ascending operations by the values of an expression's parameters, keeping their order."""
     parameters: tuple[Parameter, ...] = parameters_in((term,))
     if not parameters or len(operations) == 0:
         return [operations] if len(operations) else []
     number = np.zeros(len(operations), np.int64)
     for parameter in parameters:
         value = constants.scalar(parameter).take(operations)
-        keys = as_integers(value.data)  # The two zeros can give different results.
+        keys = as_integers(value.data)  # 0.0 and -0.0 can give different results.
         if value.valid is not None:
             keys = np.where(value.valid, keys, 0)
             number = 2 * number + value.valid
@@ -119,5 +104,5 @@ def variants(term: Term, constants: Constants, operations: I64) -> list[I64]:
 
 
 def is_shared(term: Term, constants: Constants, operations: I64) -> bool:
-    """Say whether a term's own constants take few values."""
+    """Whether an expression has at most `VARIANTS_MAX` variants."""
     return len(variants(term, constants, operations)) <= VARIANTS_MAX

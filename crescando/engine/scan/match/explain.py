@@ -1,4 +1,4 @@
-"""Describe the execution of one operation. In a larger batch the engine may choose differently."""
+"""Describe how one operation would be executed alone. In a larger batch the engine may choose differently."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ from crescando.engine.storage.table import Table
 from crescando.types import FULL_RING, ProcessId
 
 NODE_COST = 5.0
-"""What a node of a predicate costs per row that nothing has ruled out, about."""
+"""The estimated cost per row of one predicate node in an unindexed scan, in index probes."""
 
 
 def explain(
@@ -124,7 +124,7 @@ def _conjunction(terms: tuple[Term, ...], names: dict[int, str]) -> str:
 
 
 def _render(term: Term, names: dict[int, str]) -> str:
-    """Write a term as people would; long ones are cut off."""
+    """Format an expression for display, truncating long ones."""
     if isinstance(term, ColumnRef):
         return names.get(term.column, "?")
     if isinstance(term, Parameter):

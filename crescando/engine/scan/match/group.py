@@ -1,8 +1,7 @@
-"""The operations of one batch, grouped by shape, with what each may see.
+"""Groups of operations with the same shape, and the rows that each read's scope covers.
 
-Rules of the file: a group's operations are in order, and are named inside it by
-their *local* number; ``order`` gives their place in the whole batch of the
-table. Which arcs a read covers is worked out once per distinct scope.
+An operation has two numbers in a cycle: its *batch index*, which follows log order, and its *local index*
+within its group. `ShapeGroup.order` maps the second to the first, and is ascending.
 """
 
 from __future__ import annotations
@@ -27,15 +26,16 @@ U64 = NDArray[np.uint64]
 
 @dataclass(slots=True)
 class Coverage:
-    """Which rows the operations of a batch may see, by their place in it.
+    """The scopes of a batch's operations, compared with the engine's key ranges once per distinct scope.
 
     Attributes
     ----------
     scope : ndarray of int64, shape (n_operations,)
-        Index into `scopes`.
-    scopes : tuple of Scope
-    arcs : ndarray of uint8, shape (n_scopes, n_arcs)
-        Whether a scope covers an arc not at all (0), wholly (1) or in part (2).
+        By batch index, an index into `scopes`.
+    overlap : ndarray of uint8, shape (n_scopes, n_ranges)
+        Whether a scope covers a key range not at all (0), wholly (1) or in part (2).
+    is_partial : list of bool
+        By key range, whether some scope covers it only in part, so that ring positions must be tested.
     """
 
     scope: I64
@@ -46,12 +46,12 @@ class Coverage:
     _blind: dict[int, Mask] = field(init=False, default_factory=dict)
 
     def __post_init__(self) -> None:
-        # Asked for every block.
+        # Precomputed, since every block needs them.
         self._is_seen = (self.arcs != NONE).all(axis=0).tolist()
         self.is_cut = (self.arcs == PART).any(axis=0).tolist()
 
     def skipped(self, arc: int) -> Mask | None:
-        """Give which operations see nothing of an arc, or None if all see some."""
+        """Return which operations have none of a key range in scope, or None if there are none."""
         if self._is_seen[arc]:
             return None
         blind = self._blind.get(arc)
@@ -60,23 +60,13 @@ class Coverage:
         return blind
 
     def inside(self, operations: I64, arc: int, block: Block, rows: I64) -> Mask | None:
-        """Give which pairs of an operation and a row of an arc are in scope, or None if all are.
-
-        Parameters
-        ----------
-        operations : ndarray of int64, shape (n,)
-            None of those that are `skipped`.
-        arc : int
-        block : Block
-        rows : ndarray of int64, shape (n,)
-            Of the block.
-        """
+        """Like `visible` for rows of one block; no operation may be `skipped` for its key range."""
         if not self.is_cut[arc]:
             return None
         return self.visible(operations, arc, block.positions(rows))
 
     def visible(self, operations: I64, arcs: I64 | int, positions: U64) -> Mask | None:
-        """Give which pairs of operation and row are in scope, or None if all are."""
+        """Return which pairs of an operation and a row's ring position are in scope, or None if all are."""
         if (self.arcs[:, arcs] == WHOLE).all():
             return None
         cover = self.arcs[self.scope[operations], arcs]
@@ -95,15 +85,10 @@ class Coverage:
 
 @dataclass(slots=True)
 class Group:
-    """Operations of a batch: those of one shape, or all reads that share a reader, of several shapes.
+    """The operations of a batch that have one shape, with their plan and parameter values.
 
-    Attributes
-    ----------
-    plan : Plan
-        Of several shapes that of the first: all have the same output.
-    members : Members
-    constants : Constants
-        None of several shapes: each is matched with its own.
+    `read.families` also merges reads of several shapes with the same output into one group. That group has
+    the first shape's plan and no constants, and is used only to collect results.
     """
 
     plan: Plan
@@ -116,12 +101,12 @@ class Group:
 
     @property
     def order(self) -> I64:
-        """Places in the batch, ascending; shape (n,)."""
+        """The batch index of each member, ascending."""
         return self.members.order
 
 
 def number_places(groups: Sequence[Group], n_operations: int) -> tuple[I64, I64]:
-    """Return the group and the local number of each place in the batch; zeros for places in no group."""
+    """Return the group and the local index for each batch index; both are 0 for an operation in no group."""
     group_of = np.zeros(n_operations, np.int64)
     if groups and len(groups[0].every) == n_operations:
         return group_of, groups[0].every
@@ -133,7 +118,7 @@ def number_places(groups: Sequence[Group], n_operations: int) -> tuple[I64, I64]
 
 
 def cover(groups: Sequence[Group], n_operations: int, arcs: tuple[KeyRange, ...]) -> Coverage | None:
-    """Return which arcs each operation sees, or None if all see every row, as writes do."""
+    """Return the coverage of a batch, or None if every operation sees every row, as writes always do."""
     reads = [group.members for group in groups if group.plan.is_read]
     numbers: dict[Scope, int] = {(FULL_RING,): 0}
     named = [[numbers.setdefault(scope, len(numbers)) for scope in members.scopes] for members in reads]

@@ -1,10 +1,9 @@
-"""Predicate indices: short-lived indices over the *parameters* of a batch (RB13 §3.1).
+"""Predicate indexes: temporary indexes over the *constants* of a batch's operations (RB13 §3.1).
 
-Rules of the file: data is never indexed, only the constants of pending
-operations are, once per batch; probing a block's keys gives candidate pairs
-(row, operation), in pieces of bounded size whatever the selectivity. Constants
-lie behind a bitmap that fits the second-level cache, so that a row which no
-operation wants costs one look into it (see `engine.kernels`).
+An index is built once per batch and probed with the integer keys of each block's rows. It yields (row,
+operation) pairs in chunks of bounded size, whatever the selectivity. A bitmap that fits the L2 cache guards
+the constants, so most rows that match nothing cost one bit test. `join` converts column values to keys, and
+`engine.kernels.probing` has the inner loops.
 """
 
 from __future__ import annotations
@@ -31,35 +30,37 @@ from crescando.engine.kernels.probing import (
 )
 
 PIECE_PAIRS = 1 << 18
-"""Candidate pairs per piece: a few MB of temporaries, however broad a predicate is."""
+"""The pairs per chunk, which limits temporary arrays to a few MB."""
 
 _BITS_PER_CONSTANT = 64
-"""Rare false survivors are worth more than a small bitmap (measured)."""
+"""Few false positives matter more than a small bitmap (measured)."""
 
 _BITS_SMALL = 1 << 17
-"""A bitmap of points may have four times as many while it is not larger than this: half of the first-level
-cache holds it, beside the column that streams through, and what survives wrongly costs as much as the looks
-themselves (measured)."""
+"""Up to this size, half the L1 cache, a hash bitmap gets four times the bits per constant, since false
+positives cost as much as the probes themselves (measured). The other half holds the scanned column.
+"""
 
 _SPREAD_PER_CONSTANT = 128
-"""Constants that lie closer than this are found by their offsets: no wrong survivors, but a larger bitmap."""
+"""Constants with at most this average spacing are addressed directly: no false positives, but more bits."""
 
 _BITS_MAX = 1 << 22
-"""The bitmap's size where constants are many: half a MB."""
+"""The largest hash or bucket bitmap, 512 KiB."""
 
 _SPREAD_MAX = 1 << 21
-"""So many bits, a quarter of a MB, leave room in the second-level cache."""
+"""The largest directly addressed bitmap, 256 KiB, which leaves room in the L2 cache."""
 
 _COVER_MAX, _COVER_MIN = 8, 1 << 16
-"""Intervals are cut into elementary ones while each constant has so many, on average; see `IntervalIndex`."""
+"""`IntervalIndex` lists the operations of each elementary interval if that takes at most `_COVER_MAX` entries
+per interval, or `_COVER_MIN` in all.
+"""
 
-# Where the operations of a constant that comes alone begin, and how many it has.
+# The `_starts` and `_counts` of an index with one entry.
 _FIRST: I64 = np.zeros(1, np.int64)
 _ONCE: I64 = np.ones(1, np.int64)
 
 U64 = NDArray[np.uint64]
 Pairs = tuple[I64, I64]
-"""Rows (of the probed keys) and operations, as parallel arrays."""
+"""Parallel arrays of rows (indices into the probed keys) and operations."""
 
 _FEW_INTERVALS = {"numpy": 4, "numba": 1}
 """Per kernel set, the most intervals that are faster to test one by one than to look up (measured)."""
@@ -69,18 +70,12 @@ class Index(Protocol):
     """Joins keys of rows with the constants of operations."""
 
     def probe(self, keys: NDArray[Any]) -> Iterator[Pairs]:
-        """Give every pair whose key satisfies the operation's constants, in pieces.
-
-        Parameters
-        ----------
-        keys : ndarray, shape (n,)
-            Contiguous integers of any width.
-        """
+        """Yield the matching pairs in chunks. `keys` has one contiguous integer per row, of any width."""
         ...
 
 
 def cut(counts: I64) -> Iterator[tuple[int, int]]:
-    """Cut a list of runs into slices of about `PIECE_PAIRS` pairs each."""
+    """Split a list of pair counts into slices (start, stop) of about `CHUNK_PAIRS` pairs each."""
     total = int(counts.sum())
     if total <= PIECE_PAIRS:
         yield 0, len(counts)
@@ -98,7 +93,7 @@ def cut(counts: I64) -> Iterator[tuple[int, int]]:
 
 
 def _pairs(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) -> Iterator[Pairs]:
-    """Pair found rows with the operations of their constants, in pieces."""
+    """Pair each row with all operations of the entry that it hit, in chunks."""
     if len(rows) == 0:
         return
     for start, stop in cut(counts[places]):
@@ -106,20 +101,20 @@ def _pairs(rows: I64, places: I64, starts: I64, counts: I64, operations: I64) ->
 
 
 def _sorted(keys: I64) -> tuple[I64, I64]:
-    """Give the stable order of some keys, and the keys in it."""
+    """Return the stable sort order of some keys, and the sorted keys."""
     n = len(keys)
     low, high = (int(keys.min()), int(keys.max())) if n else (0, 0)
     if (high - low + 1) * n > KEY_MAX:
         order = np.argsort(keys, kind="stable")
         return order, keys[order]
-    # Sorting plain numbers is several times as fast as sorting their indices.
+    # Sorting packed (key, index) integers is several times faster than argsort.
     both = np.sort((keys - low) * n + np.arange(n))
     ordered = both // max(n, 1)
     return both - ordered * n, ordered + low
 
 
 def _set_bits(ascending: U64, n_words: int) -> U64:
-    """Give a bitmap with the bits at some places set."""
+    """Return a bitmap with the given bits set."""
     words = (ascending >> np.uint64(6)).view(np.int64)
     first = np.append(True, words[1:] != words[:-1]).nonzero()[0]
     bits = np.zeros(n_words, np.uint64)
@@ -128,12 +123,10 @@ def _set_bits(ascending: U64, n_words: int) -> U64:
 
 
 class PointIndex:
-    """Constants that a key must equal.
+    """An index for equalities and IN lists, built from distinct (constant, operation) pairs.
 
-    Parameters
-    ----------
-    keys, operations : ndarray of int64, shape (n,)
-        One entry per constant; an operation may have many, none twice.
+    A few constants are compared one by one, dense ones are addressed by offset, and others are hashed. Each
+    distinct constant has a *slot*; `_starts` and `_counts` locate its operations in `_operations`.
     """
 
     def __init__(self, keys: I64, operations: I64) -> None:
@@ -149,7 +142,7 @@ class PointIndex:
         self._most = int(self._counts.max(initial=0))
 
     def _sort(self, keys: I64, operations: I64) -> None:
-        """Post operations to constants that lie anywhere."""
+        """Build the slots by sorting, for constants that are few or sparse."""
         if len(keys) == 1:
             self._keys, self._operations = keys, operations
             self._starts, self._counts = _FIRST, _ONCE
@@ -165,12 +158,12 @@ class PointIndex:
             self._hash(len(self._keys))
 
     def _hash(self, n: int) -> None:
-        """Order the constants by hash, behind a bitmap of hashes."""
+        """Order the slots by hash, and build the bitmap of hashes."""
         n_bits = max(_BITS_PER_CONSTANT * n, min(4 * _BITS_PER_CONSTANT * n, _BITS_SMALL))
         width = (min(n_bits, _BITS_MAX) - 1).bit_length()
         self._shift = 32 - width
         hashed = hash_keys(self._keys, self._shift)
-        # Sorting plain numbers is several times as fast as sorting their indices.
+        # Sorting packed (hash, index) integers is several times faster than argsort.
         both = np.sort((hashed << np.uint64(32)) | np.arange(n, dtype=np.uint64))
         order = (both & np.uint64(0xFFFF_FFFF)).view(np.int64)
         self._keys, self._starts, self._counts = self._keys[order], self._starts[order], self._counts[order]
@@ -182,11 +175,11 @@ class PointIndex:
 
     @property
     def n_keys(self) -> int:
-        """How many distinct constants there are."""
+        """The number of distinct constants."""
         return len(self._counts)
 
     def keys(self) -> tuple[I64, I64]:
-        """Give the constants, ascending, none twice, and the place of each."""
+        """Return the distinct constants in ascending order, and the slot of each."""
         if self._is_direct:
             offsets = np.unpackbits(self._bits.view(np.uint8), bitorder="little").nonzero()[0]
             return offsets + self._base, np.arange(len(offsets))
@@ -194,11 +187,11 @@ class PointIndex:
         return self._keys[places], places
 
     def probe(self, keys: NDArray[Any]) -> Iterator[Pairs]:
-        """Give the pairs whose key equals a constant."""
+        """Yield the pairs whose key equals a constant."""
         return self.pairs(*self._find(keys))
 
     def pairs(self, rows: I64, places: I64) -> Iterator[Pairs]:
-        """Give the pairs of rows whose constants' places are known."""
+        """Pair each row with all operations of its slot."""
         if 0 < len(rows) * self._most <= PIECE_PAIRS:
             return iter(
                 (kernels.selected(pair_up)(rows, places, self._starts, self._counts, self._operations),)
@@ -206,7 +199,7 @@ class PointIndex:
         return _pairs(rows, places, self._starts, self._counts, self._operations)
 
     def _find(self, keys: NDArray[Any]) -> tuple[I64, I64]:
-        """Give the rows whose key is a constant, and the constant's place."""
+        """Return the rows whose key equals a constant, and that constant's slot."""
         if self._is_direct:
             return kernels.selected(find_direct)(keys, self._base, self._bits, self._heads)
         if len(self._keys) <= FEW:
@@ -215,24 +208,17 @@ class PointIndex:
 
 
 class RangedPointIndex(PointIndex):
-    """Constants that a key must equal, each with a closed interval for a second key.
-
-    Parameters
-    ----------
-    keys, operations : ndarray of int64, shape (n,)
-        As of `PointIndex`.
-    low, high : ndarray of int64, shape (n,)
-    """
+    """A `PointIndex` whose entries also have a closed interval, `low` to `high`, for a second key."""
 
     def __init__(self, keys: I64, operations: I64, low: I64, high: I64) -> None:
         super().__init__(keys, np.arange(len(keys)))
         order = self._operations
         self._operations = operations[order]
-        # In the order of the constants, so that those of one lie together.
+        # In slot order, so that the intervals of one constant are contiguous.
         self._low, self._high = low[order], high[order]
 
     def probe_both(self, keys: NDArray[Any], second: NDArray[Any]) -> Iterator[Pairs]:
-        """Give the pairs whose key equals a constant and whose second key lies in its interval."""
+        """Yield the pairs whose key equals a constant and whose second key is within its interval."""
         rows, places = self._find(keys)
         if len(rows) == 0:
             return
@@ -243,16 +229,11 @@ class RangedPointIndex(PointIndex):
 
 
 class IntervalIndex:
-    """Closed intervals in which a key must lie, none of them empty.
+    """An index for range predicates, built from non-empty closed intervals and their operations.
 
-    The intervals cut the line into elementary ones, each with the operations
-    that cover it. Where intervals overlap so much that this list would grow
-    beyond bounds, a block's keys are sorted instead, and every interval is a run
-    of them.
-
-    Parameters
-    ----------
-    low, high, operations : ndarray of int64, shape (n,)
+    The endpoints divide the keys into elementary intervals, each with a list of the operations that cover it.
+    If heavy overlap would make these lists too long, each block's keys are sorted instead, and every interval
+    is found by binary search. A few intervals are simply tested one by one.
     """
 
     def __init__(self, low: I64, high: I64, operations: I64) -> None:
@@ -280,7 +261,7 @@ class IntervalIndex:
         self._make_buckets()
 
     def _make_buckets(self) -> None:
-        """Divide the line into equal buckets, and mark those that meet a covered interval."""
+        """Divide the keys into equal buckets, and build a bitmap of those that overlap an interval."""
         n = len(self._borders)
         self._base = int(self._borders[0])
         width = min((_BITS_PER_CONSTANT * n - 1).bit_length(), _BITS_MAX.bit_length() - 1)
@@ -299,7 +280,7 @@ class IntervalIndex:
         self._heads = np.append(np.searchsorted(offsets, starts, side="right") - 1, n - 1)
 
     def probe(self, keys: NDArray[Any]) -> Iterator[Pairs]:
-        """Give the pairs whose key lies in an interval."""
+        """Yield the pairs whose key is within an interval."""
         if self._are_few:
             return self._compare(keys)
         rows, places = kernels.selected(find_intervals)(
@@ -318,7 +299,7 @@ class IntervalIndex:
                 yield some, np.full(len(some), operation)
 
     def _sort(self, keys: NDArray[Any], rows: I64) -> Iterator[Pairs]:
-        """Sort the covered keys: each interval is a run of them."""
+        """Sort the keys of the candidate rows, so that each interval matches a slice of them."""
         if len(rows) == 0:
             return
         found = keys[rows].astype(np.int64, copy=False)

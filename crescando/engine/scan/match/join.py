@@ -1,9 +1,8 @@
-"""Join a column with the constants of operations: an access path made ready for one batch.
+"""Join a block's columns with the constants of a group's operations, through a predicate index.
 
-Rules of the file: constants are turned into keys of the column once, exactly
-(see `engine.columns.sort_keys`), and rows give the same keys; several columns are joined as
-one (see `engine.scan.match.composite`). Texts are found by their codes, or, where a range
-holds many of them, by their ranks.
+Constants are converted once, and exactly, to intervals of integer *keys*, and rows are mapped to the same
+keys. Numbers use order-preserving keys (`engine.columns.sort_keys`). Strings use dictionary codes or, for a
+range that contains many strings, their ranks in sort order. Several columns share one `composite` index.
 """
 
 from __future__ import annotations
@@ -31,22 +30,14 @@ from crescando.engine.storage.table import Table
 from crescando.schema import DataType
 
 _ROWS_PER_KEY = 256
-"""Where constants can be looked for one by one, they are if there are so many rows for each (measured)."""
+"""With this many rows per constant, sequential codes are searched instead of scanned (measured)."""
 
 _ROWS_PER_TEXT = 4
-"""Intervals of texts are looked for by the codes in them, if there are so many rows for each (a guess)."""
+"""With this many rows per string in the ranges, the strings' codes are indexed instead of ranks (a guess)."""
 
 
 class Bounds:
-    """The intervals of keys that operations of one shape ask for, worked out once for each comparison.
-
-    Parameters
-    ----------
-    table : Table
-        Gives types and pools.
-    constants : Constants
-        Of the whole group.
-    """
+    """Converts a group's constants to intervals of keys, and caches them per access path."""
 
     def __init__(self, table: Table, constants: Constants) -> None:
         self.table = table
@@ -54,29 +45,20 @@ class Bounds:
         self._worked_out: dict[int, tuple[Access, int, tuple[I64, I64, I64]]] = {}
 
     def of(self, access: Access) -> tuple[I64, I64, I64]:
-        """Give closed intervals, and the operation each belongs to; some may be empty."""
+        """Return (low, high, operation) for closed intervals, some of which may be empty."""
         pool = self.table.pools.get(access.column)
-        # A text that an update has just made moves ranks and may be a constant.
+        # A string added by an update shifts the ranks, and may equal a constant.
         n_texts = 0 if pool is None else len(pool)
         known = self._worked_out.get(id(access))
         if known is None or known[1] != n_texts:
             found = bounds_of(access.comparisons, self.table.types[access.column], pool, self.constants)
-            # The access with it, so that no other takes its identity.
+            # Holding the access prevents its id from being reused.
             known = self._worked_out[id(access)] = (access, n_texts, found)
         return known[2]
 
 
 class Join:
-    """Some operations' constants, indexed by one access path.
-
-    Parameters
-    ----------
-    access : Access or Composite
-    bounds : Bounds
-        Of the whole group.
-    operations : ndarray of int64
-        Which operations of the group to index.
-    """
+    """The predicate index of one access path, for the members of a group that `operations` selects."""
 
     def __init__(self, access: Access | Composite, bounds: Bounds, operations: I64) -> None:
         self._parts = access.parts
@@ -102,7 +84,7 @@ class Join:
         return [len(pool) for pool in pools if pool is not None]
 
     def _compose(self) -> None:
-        """Index the keys of all parts as one."""
+        """Build one index over all columns of the path."""
         possible = self._wanted.copy()
         sides = []
         for part in self._parts:
@@ -113,16 +95,9 @@ class Join:
         self._composite = CompositeIndex(sides, possible.nonzero()[0], has_range)
 
     def probe(self, source: Source, rows: I64 | None) -> Iterator[Pairs]:
-        """Give the pairs of the rows of a source for which the path's comparisons hold, in pieces.
-
-        Parameters
-        ----------
-        source : Source
-        rows : ndarray of int64 or None
-            The rows to look at; None for all.
-        """
+        """Yield chunks of the pairs that satisfy the path's comparisons, for `rows`, or all rows if None."""
         if self._n_texts != self._count_texts():
-            # A text that an update has just made moves ranks and may be a constant.
+            # A string added by an update shifts the ranks, and may equal a constant.
             self._build()
         if self._single is not None and rows is None:
             yield from self._single.pairs(source, self._parts[0].column)
@@ -146,20 +121,13 @@ class Join:
 
 @dataclass(frozen=True, slots=True)
 class ColumnIndex:
-    """Constants of one column, and how its rows are looked up among them.
-
-    Attributes
-    ----------
-    index : Index
-    is_ranked : bool
-        Whether its keys are ranks of texts; otherwise they are what `value_keys` gives.
-    """
+    """An index of one column's constants; its keys are string ranks if `is_ranked`, else `value_keys`."""
 
     index: Index
     is_ranked: bool
 
     def pairs(self, source: Source, column_id: int) -> Iterator[Pairs]:
-        """Give the pairs of the rows of a source for which the comparisons hold, in pieces."""
+        """Yield chunks of the pairs that satisfy the comparisons, excluding NULL rows."""
         index = self.index
         if (
             isinstance(index, PointIndex)
@@ -167,7 +135,7 @@ class ColumnIndex:
             and source.counts_up(column_id)
             and _ROWS_PER_KEY * index.n_keys <= source.n_rows
         ):
-            # Nobody need look at each row.
+            # Sequential codes are searched without reading each row.
             keys, places = index.keys()
             rows, found = source.find(column_id, keys)
             yield from index.pairs(rows, places[found])
@@ -176,12 +144,12 @@ class ColumnIndex:
         yield from _known(self.probe(column), column.valid)
 
     def probe(self, column: Value) -> Iterator[Pairs]:
-        """Give the pairs whose key satisfies the constants, in pieces; rows that are NULL are arbitrary."""
+        """Yield chunks of the pairs whose key matches. NULL rows may match arbitrarily."""
         return self.index.probe(rank_keys(column) if self.is_ranked else value_keys(column))
 
 
 def _known(pairs: Iterator[Pairs], valid: Mask | None) -> Iterator[Pairs]:
-    """Give the pairs of rows that are not NULL."""
+    """Remove the pairs of NULL rows."""
     for rows, operations in pairs:
         if valid is not None:
             known = valid[rows].nonzero()[0]
@@ -190,7 +158,7 @@ def _known(pairs: Iterator[Pairs], valid: Mask | None) -> Iterator[Pairs]:
 
 
 def index_column(access: Access, table: Table, low: I64, high: I64, operations: I64) -> ColumnIndex:
-    """Index intervals of a column, as `Bounds` gives them; those that are empty are left out."""
+    """Index a column's intervals from `Bounds`, omitting the empty ones."""
     pool = None if access.is_point else table.pools.get(access.column)
     if pool is not None:
         low, high = np.maximum(low, 0), np.minimum(high, len(pool) - 1)
@@ -202,29 +170,29 @@ def index_column(access: Access, table: Table, low: I64, high: I64, operations: 
         return ColumnIndex(IntervalIndex(low, high, operations), False)
     counts = high - low + 1
     if _ROWS_PER_TEXT * int(counts.sum()) > table.n_rows:
-        pool.ranks()  # Rather once here than in each of several threads.
+        pool.ranks()  # Compute them once, before the threads need them.
         return ColumnIndex(IntervalIndex(low, high, operations), True)
-    # Few texts are wanted: their codes are what is looked for, and no row needs its rank.
+    # The ranges contain few strings, so index their codes and avoid a rank lookup per row.
     codes = pool.order()[expand(low, counts)].astype(np.int64)
     return ColumnIndex(PointIndex(codes, np.repeat(operations, counts)), False)
 
 
 def access_keys(access: Access, column: Value) -> NDArray[Any]:
-    """Give a column's keys as `Bounds` has them; rows that are NULL are arbitrary."""
+    """Return a column's keys, comparable with the intervals of `Bounds`. Those of NULL rows are arbitrary."""
     if column.type.is_textual and not access.is_point:
         return rank_keys(column)
     return value_keys(column)
 
 
 def rank_keys(value: Value) -> NDArray[Any]:
-    """Give the ranks of texts."""
+    """Return the rank of each row's string in its sorted dictionary."""
     return np.ascontiguousarray(value.strings().ranks()[value.data])
 
 
 def value_keys(value: Value) -> NDArray[Any]:
-    """Give the order keys of numbers, or the codes of texts, as contiguous integers of any width.
+    """Return the order keys of numbers, or the codes of strings, as contiguous integers of any width.
 
-    Compiled kernels take no array that may not be written, as stretched ones are.
+    Broadcast arrays are copied, since compiled kernels reject read-only arrays.
     """
     data = value.data
     if data.dtype.kind == "f":
@@ -237,7 +205,10 @@ def value_keys(value: Value) -> NDArray[Any]:
 def bounds_of(
     comparisons: tuple[tuple[str, Parameter], ...], kind: DataType, pool: Pool | None, constants: Constants
 ) -> tuple[I64, I64, I64]:
-    """Give the intervals of comparisons with values of a type, of texts with codes of a pool."""
+    """Return (low, high, operation): the closed intervals of keys that satisfy a column's comparisons.
+
+    Each operation has one interval, or one per distinct value of an IN list.
+    """
     op, parameter = comparisons[0]
     if op == "in":
         lists = constants.many(parameter)
@@ -273,7 +244,7 @@ def _bounds_of(
 
 
 def _rank_bounds(op: str, value: Value, pool: Pool) -> tuple[I64, I64]:
-    """Give intervals of ranks; place 2r + 1 is the text of rank r, 2r the gap below it."""
+    """Return intervals of ranks. Among the positions, 2r + 1 is the string of rank r and 2r the gap below."""
     if op == "like":
         low, high = like_bounds(pool, value.strings())
         return low[value.data], high[value.data]
@@ -288,6 +259,6 @@ def _rank_bounds(op: str, value: Value, pool: Pool) -> tuple[I64, I64]:
 
 
 def _code_bounds(op: str, value: Value, pool: Pool) -> tuple[I64, I64]:
-    """Give the code that must be equal; other comparisons of a point cannot be codes."""
+    """Return each string's code as a point interval, or an empty one if it is not in the dictionary."""
     codes = value.strings().codes_in(pool)[value.data]
     return np.where(codes >= 0, codes, 1), np.where(codes >= 0, codes, 0)

@@ -28,7 +28,7 @@ _NONE: I64 = np.zeros(0, np.int64)
 
 
 class Located(NamedTuple):
-    """Per segment, ascending rows and the index of each row's key; and the conjuncts left to test."""
+    """The result of key lookups: per segment, ascending rows and their key indices; and conjuncts to test."""
 
     pairs: dict[Segment, tuple[I64, I64]]
     rest: tuple[Term, ...] = ()

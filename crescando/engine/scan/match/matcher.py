@@ -1,10 +1,10 @@
-"""Match rows with the operations of one shape: index join, then the rest of the predicate.
+"""Match rows with all operations of one shape: probe a predicate index, then test the other conjuncts.
 
-Rules of the file: the answer is every pair (row, operation) whose predicate is
-TRUE or an ERROR, found for all operations of the shape together. Which access
-path serves the join is chosen by a sample of the data and changes nothing but
-the time. Shapes without an access path are evaluated per operation on wide
-blocks, or on the cross product where there are few rows.
+`BatchMatcher` uses a `Matcher` for shapes that need their own index or have no access path, and pinned reads
+use one directly. The output is every (row, operation) pair whose predicate is TRUE or an ERROR.
+
+The access path is chosen on a sample of the rows, and affects only speed. Without one, the predicate is
+evaluated on the whole block per operation or, for few rows, on the cross product.
 """
 
 from __future__ import annotations
@@ -34,45 +34,49 @@ from crescando.engine.statement.shape import Term
 from crescando.engine.storage.table import Table
 
 BLOCK_ROWS = 1 << 16
-"""Rows per block: a few columns of a block stay in the second-level cache (measured)."""
+"""The default block size, at which a few columns stay in the L2 cache (measured)."""
 
 WIDE_BLOCK_ROWS = 1 << 18
-"""Rows per block where nothing is computed for rows that nobody wants: there is little to keep in a cache,
-and each shape costs some forty microseconds in each block (measured)."""
+"""The block size if an index discards most rows. Little then needs to stay in the cache, and each shape costs
+about 40 µs per block (measured).
+"""
 
 POINT_BLOCK_ROWS = 1 << 20
-"""Rows per block where those that are wanted are few, too. Reads are called off between blocks."""
+"""The block size for equalities, which also match few rows. It bounds the delay of a cancellation."""
 
 _CROSS_ROWS_MAX = 512
-"""Up to so many rows, one evaluation over rows times operations beats one per operation."""
+"""Up to this many rows, one evaluation over the cross product is faster than one per operation."""
 
 _RUN_PAIRS_MIN = 1_024
-"""This many pairs of one operation are evaluated apart, since constants then need not be gathered."""
+"""Runs of this many pairs of one operation are evaluated separately, which avoids gathering constants."""
 
 _SAMPLE_OPERATIONS = 64
 
 _POINT_COST, _INTERVAL_COST, _PAIR_COST = 1.0, 3.0, 30.0
-"""A look into the bitmap of points, or of intervals, per row; checking the rest, per candidate pair.
-A look takes about a nanosecond (measured); the other two are guesses in that unit."""
+"""The costs of probing a point index and an interval index per row, and of checking a candidate pair.
+
+The unit is a point probe, about a nanosecond (measured); the other two are guesses.
+"""
 
 _NODE_COST = 5.0
-"""Computing one operator or column of a term, per row: a guess between a sum and a checked product."""
+"""The cost per row of one expression node: a guess between an addition and a checked multiplication."""
 
 _WORTH_A_LOOK = 1.25
-"""A path is left out if the best so far costs at most so many times what this one costs on rows that
-nobody wants: less than a fifth can be saved."""
+"""A path is not estimated if the best so far costs at most this multiple of its probes alone, since it could
+save at most a fifth.
+"""
 
 Path = Access | Composite | Computed
 
 
 @dataclass(slots=True)
 class Matched:
-    """Some pairs of rows and operations.
+    """A chunk of matching (row, operation) pairs, as parallel arrays.
 
     Attributes
     ----------
     rows, operations : ndarray of int64, shape (n,)
-        Row of the source; operation as an index into the group, or a place in the batch.
+        The row in the source, and the operation's local index or batch index.
     errors : ndarray of uint8 or None
         The cause where the predicate is an ERROR, 0 where it is TRUE.
     """
@@ -82,7 +86,7 @@ class Matched:
     errors: Errors | None
 
     def pick(self, pairs: I64 | Mask | slice) -> Matched:
-        """Give some of the pairs."""
+        """Return a subset of the pairs."""
         errors = None if self.errors is None else self.errors[pairs]
         return Matched(self.rows[pairs], self.operations[pairs], errors)
 
@@ -153,27 +157,10 @@ def filter_pairs(
 
 
 class Matcher:
-    """The operations of one shape, made ready to be matched with any rows of one table.
+    """Matches the operations of one shape with stored rows or row images of one table.
 
-    Parameters
-    ----------
-    plan : Plan
-    constants : Constants
-        Of all operations of the group.
-    operations : ndarray of int64
-        Which of them to match, ascending.
-    table : Table
-        Gives the pools.
-    evaluator : Evaluator
-    sample : Sample, optional
-        Of the table's rows, by which an access path is chosen.
-
-    Attributes
-    ----------
-    path : Access, Composite, Computed or None
-        How the operations are found.
-    constants : Constants
-    bounds : Bounds
+    `constants` covers the whole group; `operations` selects the members to match, in ascending order. `path`
+    is the chosen access path, or None if the shape has none.
     """
 
     def __init__(
@@ -209,37 +196,36 @@ class Matcher:
 
     @property
     def n_looks(self) -> int:
-        """How many times each row is looked at."""
+        """The estimated cost per row, counting each pass over it as one index probe."""
         plan = self._plan
         is_once = self.path is not None or (plan.conjuncts and not plan.tests_constants)
         return 1 if is_once else len(self._operations)
 
     @property
     def block_rows(self) -> int:
-        """How many rows to look at in one go."""
+        """The block size that suits the access path."""
         if not isinstance(self.path, Access | Composite):
             return BLOCK_ROWS
         are_points = all(part.is_point for part in self.path.parts)
         return POINT_BLOCK_ROWS if are_points else WIDE_BLOCK_ROWS
 
     def get_ready(self) -> None:
-        """Make the operations' index, which else the first rows do."""
+        """Build the index now, instead of on first use."""
         self._join()
 
     def match(
         self, source: Source, rows: I64 | None, skipped: Mask | None = None, live: Mask | None = None
     ) -> Iterator[Matched]:
-        """Give the matching pairs, in pieces.
+        """Yield the matching pairs in chunks.
 
         Parameters
         ----------
-        source : Source
         rows : ndarray of int64 or None
-            The rows to look at; None for all.
+            The rows to match; None for all.
         skipped : ndarray of bool, shape (n_operations,), or None
-            Operations of the group to leave out.
+            The members of the group to omit.
         live : ndarray of bool, shape (source.n_rows,), or None
-            Rows to look at, if `rows` is None: for tombstones, of which there are few.
+            The rows that are not deleted; cheaper than `rows` if few are.
         """
         join = self._join()
         if join is None and live is not None and rows is None:
@@ -271,7 +257,7 @@ class Matcher:
         yield from filter_pairs(source, rows, operations, rest, self._constants, self._evaluator)
 
     def _join(self) -> Join | ComputedJoin | None:
-        """Give the operations' index; made when it is first needed."""
+        """Return the predicate index, building it on first use."""
         if self._made is None and self.path is not None:
             self._made = self._make(self.path, self._operations)
         return self._made
@@ -286,7 +272,7 @@ class Matcher:
             yield from self._with_rest(at, operations)
 
     def _with_rest(self, rows: I64, operations: I64) -> Iterator[tuple[I64, I64, tuple[Term, ...]]]:
-        """Give pairs for which the comparisons of `path` hold, with the conjuncts they have yet to pass."""
+        """Yield the candidates of `path` with the conjuncts that they must still pass."""
         assert isinstance(self.path, Access | Composite)
         if self._settled is None:
             yield rows, operations, self.path.rest
@@ -305,7 +291,7 @@ class Matcher:
         return Join(path, self.bounds, operations)
 
     def costs(self) -> list[tuple[Path, float]]:
-        """Give every access path, and its estimated time per row in that of one look into a bitmap."""
+        """Return every access path with its estimated cost per row, in index probes."""
         return [(path, self._cost(path)) for path in self._paths()]
 
     def _paths(self) -> list[Path]:
@@ -317,13 +303,13 @@ class Matcher:
         return paths
 
     def _choose(self) -> Path | None:
-        """Choose the access path that costs least on a sample of the rows, or hardly more."""
+        """Return the access path that is cheapest on the sample, within `_MARGIN`."""
         paths = self._paths()
         if len(paths) <= 1:
             return paths[0] if paths else None
         best, least = None, np.inf
         for path in paths:
-            # With many shapes in a batch the estimates are much of its time.
+            # With many shapes, estimating takes much of a batch's time.
             if least > _WORTH_A_LOOK * _probes(path):
                 cost = self._cost(path)
                 if cost < least:
@@ -331,14 +317,14 @@ class Matcher:
         return best
 
     def _cost(self, path: Path) -> float:
-        """Estimate the time per row that a path takes, in that of one look into a bitmap."""
+        """Estimate a path's cost per row, in index probes."""
         n_operations = self._constants.n
         step = max(n_operations // _SAMPLE_OPERATIONS, 1)
         n_rows = self._sample.n_rows
         if n_rows == 0:
             n_pairs = 0
         elif isinstance(path, Access) and (path.is_point or path.column not in self._table.pools):
-            # Without an index; of ranges of texts that would take the ranks of all of them.
+            # Count without building an index. String ranges are excluded, since they need all ranks.
             low, high, owners = self.bounds.of(path)
             if step > 1:
                 chosen = owners % step == 0
@@ -394,7 +380,7 @@ class Matcher:
 
 
 def _settled(path: Path | None, constants: Constants) -> Mask | None:
-    """Give the operations whose LIKE is TRUE of all candidates, since it demands a beginning only."""
+    """Return which operations' LIKE patterns test only a prefix, so that the index alone decides them."""
     if not isinstance(path, Access) or path.comparisons[0][0] != "like":
         return None
     patterns = constants.scalar(path.comparisons[0][1])
@@ -404,7 +390,7 @@ def _settled(path: Path | None, constants: Constants) -> Mask | None:
 
 
 def _probes(path: Path) -> float:
-    """Give the time per row that a path takes where it finds nothing."""
+    """Return a path's cost per row when it finds no candidates."""
     if isinstance(path, Computed):
         return _NODE_COST * n_nodes(path.term) + (_POINT_COST if path.is_point else _INTERVAL_COST)
     return sum(_POINT_COST if part.is_point else _INTERVAL_COST for part in path.parts)

@@ -1,4 +1,7 @@
-"""What the programs of query sets test: stored columns, and arrays that are derived from them per block."""
+"""The inputs that query-set programs test: stored columns, and arrays derived from them once per block.
+
+`programs` chooses the operands, and `query_sets` loads them in the kernel's column format.
+"""
 
 from __future__ import annotations
 
@@ -26,12 +29,12 @@ from crescando.engine.statement.shape import Term
 from crescando.engine.storage.segment import Block
 
 ADDENDS_MAX, INTEGER_MAX, WHOLE_FLOAT_MAX = 16, 1 << 58, 1 << 48
-"""So many integers below these bounds can be added in any order without overflow, or without rounding."""
+"""Up to `ADDENDS_MAX` numbers below these bounds add in any order without overflow or rounding."""
 
 SETS_PER_TABLE = 32
 
 Loaded = tuple[Encoded, Mask | None]
-"""An operand on some rows, and the rows whose predicate it cannot decide, as it may be an ERROR there."""
+"""An operand's values, and the *doubtful* rows, on which it may be an ERROR and so decides nothing."""
 
 
 class Operand(Protocol):
@@ -44,7 +47,7 @@ class Operand(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Bound:
-    """A term with the constants of one operation."""
+    """An expression with the constants of one operation."""
 
     term: Term
     constants: Constants
@@ -52,13 +55,13 @@ class Bound:
     evaluator: Evaluator
 
     def on(self, source: Source) -> Value:
-        """Evaluate the term on every row."""
+        """Evaluate the expression on every row."""
         frame = Frame(source, self.constants, None, self.operation, self.evaluator)
         return evaluate(self.term, frame).spread(source.n_rows)
 
 
 class Shared(Gathering):
-    """A source with one more column, numbered -1, -2 and so on, for each term that operations share."""
+    """A source with an extra column, numbered -1, -2 and so on, for each expression that operations share."""
 
     def __init__(self, source: Source, terms: list[Bound]) -> None:
         self.source, self.n_rows = source, source.n_rows
@@ -67,7 +70,7 @@ class Shared(Gathering):
         self.finals: dict[Automata, tuple[U32, Value]] = {}
 
     def column(self, column_id: int) -> Value:
-        """Return a stored column, or a shared term, which is evaluated once."""
+        """Return a stored column, or a shared expression, which is evaluated once."""
         if column_id >= 0:
             return self.source.column(column_id)
         if column_id not in self._values:
@@ -130,7 +133,7 @@ class Lookup:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Computed:
-    """A term of any type but strings."""
+    """The value of an expression of any type but strings."""
 
     bound: Bound
 
@@ -158,7 +161,7 @@ class Truth:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Patterns:
-    """One word of the final states of LIKE automata on a string term; it is NULL where the string is."""
+    """One word of the final states of LIKE automata on a string expression; NULL where the string is."""
 
     bound: Bound
     automata: Automata
@@ -176,7 +179,10 @@ class Patterns:
 
 @dataclass(frozen=True, slots=True, eq=False)
 class Sum:
-    """Columns (by id) and terms with integer values, each added or subtracted; see `ADDENDS_MAX`."""
+    """A sum of columns (by id) and integer expressions, each with whether it is subtracted.
+
+    Rows on which an addend's magnitude reaches `bound` are doubtful; see `ADDENDS_MAX`.
+    """
 
     addends: tuple[tuple[int | Bound, bool], ...]
     bound: int
@@ -216,7 +222,7 @@ class Sum:
 
 
 def _narrow(source: Source, column_id: int, bound: int) -> tuple[NDArray[Any], int, Mask | None, int] | None:
-    """Return a narrow column's offsets, their base, its validity and a bound on the offsets."""
+    """Return a frame-of-reference column's offsets, base, validity and largest absolute offset, or None."""
     lane = source.segment.data[column_id] if isinstance(source, Block) else None
     if not isinstance(source, Block) or not isinstance(lane, Narrowed):
         return None

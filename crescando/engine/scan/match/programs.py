@@ -1,7 +1,9 @@
-"""Compile predicates into the programs of `engine.kernels.comparing`, for all operations of a shape at once.
+"""Compile predicates into query-set programs for `engine.kernels.comparing`, a whole shape at a time.
 
-NOT is pushed down to the *atoms*, where NULL satisfies neither a test nor its negation. A program therefore
-keeps exactly the rows on which the predicate is TRUE, except on rows that an operand reports as doubtful.
+`query_sets` calls the compiler once per conjunct. NOT is pushed down to the *atoms*, where NULL satisfies
+neither a test nor its negation. A program therefore keeps exactly the rows on which the predicate is TRUE,
+except on rows that an operand reports as doubtful.
+
 Costs are estimates in nanoseconds per stored row, for all operations together.
 """
 
@@ -51,19 +53,19 @@ TEST_COST, LOOKUP_COST, NODE_COST, STRING_COST = 0.03, 0.7, 1.0, 100.0
 """Per row: one test of one operation, a lookup table, an operator in NumPy, and a function of a string."""
 
 PATTERN_COST = 25.0
-"""Running automata for up to some dozens of patterns over one string."""
+"""Per row: running the automata for up to a few dozen patterns over one string."""
 
 _CALL_COST = 40_000.0
-"""Evaluating a term at all, in nanoseconds."""
+"""The fixed cost of one call of the evaluator, in nanoseconds."""
 
 _LINEAR = frozenset({"=", "<>", "<", "<=", ">", ">="})
 
 Code = list[I64]
-"""Instructions of shape (n_operations, 4)."""
+"""A program: each instruction is an array with a row (operand slot, low, high, opcode) per operation."""
 
 
 class Step(NamedTuple):
-    """One way to run a predicate. `emit` returns None if it turns out to be impossible."""
+    """One way to compile a predicate, with its cost. `emit` returns None if it proves impossible."""
 
     cost: float
     emit: Callable[[], Code | None]
@@ -79,7 +81,7 @@ class _Like(NamedTuple):
 
 
 class Registry:
-    """The operands, domains and shared terms of all programs of one scan."""
+    """The operands, domains and shared expressions of all programs of one scan."""
 
     def __init__(self, table: Table, evaluator: Evaluator) -> None:
         self.table, self.evaluator = table, evaluator
@@ -119,14 +121,14 @@ class Registry:
 
 
 class Compiler:
-    """Compiles terms with the constants of one shape."""
+    """Compiles predicates with the constants of all operations of one shape."""
 
     def __init__(self, registry: Registry, constants: Constants) -> None:
         self._registry, self._constants, self._n = registry, constants, constants.n
         self._table = registry.table
 
     def step(self, term: Term, is_negated: bool = False, depth: int = 0) -> Step | None:
-        """Return the cheapest way to keep the rows where a term is TRUE, or FALSE if `is_negated`."""
+        """Return the cheapest way to keep the rows where a predicate is TRUE, or FALSE if `is_negated`."""
         if isinstance(term, Apply) and term.op == "not":
             return self.step(term.args[0], not is_negated, depth)
         steps = sorted(self._steps(term, is_negated, depth), key=lambda each: each.cost)
@@ -172,7 +174,7 @@ class Compiler:
             yield Step(self._evaluation_cost(term, n_rows) / n_rows, partial(self._truths, term, is_negated))
 
     def _is_bounded(self, term: Term) -> bool:
-        """Whether evaluating a term on a block or a domain takes little time and memory."""
+        """Whether evaluating an expression on a block or a domain takes little time and memory."""
         pools = self._table.pools
         return not string_cost.calls((term,), string_cost.GROWING) and all(
             pools[each].longest <= STRING_BYTES_MAX for each in columns_of(term) if each in pools
@@ -200,7 +202,7 @@ class Compiler:
     # Comparisons with constants.
 
     def _plain(self, term: Term, is_negated: bool) -> Step | None:
-        """Return a test of a stored column, if that is all that a term is."""
+        """Return a direct test of a stored column, if the predicate is no more than that."""
         if isinstance(term, Apply) and term.op == "is_null" and isinstance(term.args[0], ColumnRef):
             operand, kind = Stored(term.args[0].column), NOT_NULL if is_negated else IS_NULL
             return Step(TEST_COST * self._n, lambda: [self._instruction(self._registry.slot(operand), kind)])
@@ -315,7 +317,7 @@ class Compiler:
                     return _Like(subject, patterns, ignore_case)
         return None
 
-    # Terms that are evaluated on every row.
+    # Expressions that are evaluated on every row.
 
     def _patterns(self, like: _Like, is_negated: bool) -> Code:
         slots, bits, subject = list[int](), list[int](), self._bound(like.subject, 0)
@@ -387,7 +389,7 @@ class Compiler:
         return Step(len(self._variants(whole)) * each_cost + 2 * TEST_COST * self._n, emit)
 
     def _is_whole(self, term: Term) -> bool:
-        """Whether a term is a float column or parameter that holds only whole numbers."""
+        """Whether an expression is a float column or parameter that holds only whole numbers."""
         if term.type is not DataType.FLOAT64 or isinstance(term, Apply):
             return False
         if isinstance(term, Parameter):
@@ -404,7 +406,7 @@ class Compiler:
         return [self._instruction(slots, NOT_NULL)]
 
     def _slots(self, term: Term, make: Callable[[int], Operand]) -> I64:
-        """Register an operand for each variant of a term; without parameters, other shapes share it."""
+        """Register an operand per variant of an expression; without parameters, other shapes share it."""
         slots, key = np.zeros(self._n, np.int64), None if parameters_in((term,)) else term
         for some in self._variants(term):
             slots[some] = self._registry.slot(make(int(some[0])), key)
@@ -420,7 +422,7 @@ class Compiler:
         return variants(term, self._constants, every)
 
     def _hoisted(self, term: Term, shared: list[Bound]) -> Term:
-        """Replace the parts of a term that are the same for all operations by columns of `Shared`."""
+        """Replace the subexpressions that are equal for all operations by columns of `SharedSource`."""
         if not isinstance(term, Apply) or self._n == 1:
             return term
         if columns_of(term) and len(self._variants(term)) == 1:
@@ -429,7 +431,7 @@ class Compiler:
         return Apply(term.op, tuple(self._hoisted(each, shared) for each in term.args), term.type)
 
     def _evaluation_cost(self, term: Term, n_rows: int) -> float:
-        """Estimate the nanoseconds to evaluate a term on some rows for every operation."""
+        """Estimate the nanoseconds to evaluate an expression on some rows for every operation."""
         if (like := self._like(term)) is not None and n_rows < self._table.n_stored:
             each = n_rows * (NODE_COST + PATTERN_COST / operands.SETS_PER_TABLE) + _CALL_COST
             return n_rows * (self._row_cost(like.subject, n_rows) + PATTERN_COST) + self._n * each
@@ -443,7 +445,7 @@ class Compiler:
 
 
 def row_cost(term: Term, table: Table, n_rows: int) -> float:
-    """Estimate the nanoseconds per row to evaluate a term on some rows."""
+    """Estimate the nanoseconds per row to evaluate an expression on `n_rows` rows."""
     if not isinstance(term, Apply):
         return NODE_COST / 2 if isinstance(term, ColumnRef) else 0.0
     cost = NODE_COST + sum(row_cost(each, table, n_rows) for each in term.args)

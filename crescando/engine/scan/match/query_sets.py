@@ -47,7 +47,7 @@ _BYTES: dict[type, float] = {
     operands.Computed: 8,
     operands.Truth: 1 / 8,
 }
-"""What derived operands take per row."""
+"""The bytes per row of each kind of derived operand."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -61,14 +61,14 @@ class Choice:
 
 @dataclass(frozen=True, slots=True)
 class Doubtful:
-    """Rows on which the predicates of some operations may be an ERROR; they are in none of their bitmaps."""
+    """Rows on which some operations may hit an ERROR. Their bitmaps omit these, and a `Matcher` decides."""
 
     operations: I64
     rows: I64
 
 
 class QuerySets:
-    """The operations of one scan that are matched by programs, by their places. Only stored rows qualify."""
+    """The programs of one scan, by batch index. They match only stored rows, never row images."""
 
     def __init__(self, table: Table, n_operations: int, evaluator: Evaluator, sample: Sample) -> None:
         self._table, self._evaluator, self._sample = table, evaluator, sample
@@ -108,7 +108,7 @@ class QuerySets:
         return (np.count_nonzero(satisfied((term,), frame)[0]) + 0.5) / (len(rows) + 1)
 
     def add(self, group: Group, choice: Choice) -> bool:
-        """Take on the operations of a shape, unless no conjunct can be compiled after all."""
+        """Compile a group's programs; return False if that proves impossible."""
         codes = [code for _, step in choice.steps if (code := step.emit()) is not None]
         if not codes or len(codes) < len(choice.steps):
             return False

@@ -1,8 +1,7 @@
-"""Which of many failed rows is told: the one with the smallest key, then the smallest cause.
+"""Count failed rows, and choose the one to report: that with the smallest key, then the smallest cause.
 
-Rules of the file: the choice depends on keys and causes alone, never on where
-rows lie or in which order they were met. NULL (in a key that was refused) is
-below every value; floats are ordered with NaN last; texts by code point.
+The choice depends only on keys and causes, never on storage layout or scan order, so all replicas agree.
+NULL, which occurs in rejected keys, sorts first; NaN sorts last; strings sort by code point.
 """
 
 from __future__ import annotations
@@ -21,15 +20,7 @@ from crescando.engine.statement.shape import Scalar
 
 @dataclass(frozen=True, slots=True)
 class Failure:
-    """One failed row.
-
-    Attributes
-    ----------
-    rank : tuple
-        Compares as (key, cause) does.
-    key : tuple of scalar
-    cause : Cause
-    """
+    """One failed row. `rank` sorts by key and then by cause."""
 
     rank: tuple[Any, ...]
     key: tuple[Scalar, ...]
@@ -37,22 +28,14 @@ class Failure:
 
 
 class Failures:
-    """The smallest failure of each of many groups, and how many rows failed."""
+    """The number of failed rows and the smallest failure, per caller-defined bucket such as an operation."""
 
     def __init__(self) -> None:
         self.smallest: dict[int, Failure] = {}
         self.counts: dict[int, int] = {}
 
     def add(self, groups: I64, keys: Sequence[Value], causes: Errors) -> None:
-        """Add failed rows.
-
-        Parameters
-        ----------
-        groups : ndarray of int64, shape (n,)
-        keys : sequence of Value, each of shape (n,)
-            The rows' key columns.
-        causes : ndarray of uint8, shape (n,)
-        """
+        """Add failed rows, given the bucket, key columns and cause of each."""
         columns: list[Any] = [causes]
         for value in reversed(keys):
             columns.append(value.keys())
@@ -69,7 +52,7 @@ class Failures:
             self._note(group, failure_of(keys, row, Cause(int(causes[row]))))
 
     def join(self, others: Failures) -> None:
-        """Add what failed elsewhere."""
+        """Merge another set of failures."""
         for group, count in others.counts.items():
             self.counts[group] = self.counts.get(group, 0) + count
             self._note(group, others.smallest[group])
@@ -81,7 +64,7 @@ class Failures:
 
 
 def failure_of(keys: Sequence[Value], row: int, cause: Cause) -> Failure:
-    """Give one row's failure."""
+    """Return the failure of one row."""
     key: list[Scalar] = []
     rank: list[Any] = []
     for value in keys:
@@ -91,7 +74,7 @@ def failure_of(keys: Sequence[Value], row: int, cause: Cause) -> Failure:
             continue
         item = value.data[row].item()
         if value.type.is_textual:
-            # One text of a pool that may have millions.
+            # Decode only this string; the dictionary may hold millions.
             (item,) = value.strings().decode(value.data[row : row + 1])
             rank.append((1, item))
         elif value.type.is_float:

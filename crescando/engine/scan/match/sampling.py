@@ -23,12 +23,7 @@ STALE_SHARE = 1 / 16
 
 
 class Sample:
-    """Up to `SAMPLE_ROWS` rows, evenly spread, as a source.
-
-    Parameters
-    ----------
-    table : Table
-    """
+    """Up to `SAMPLE_ROWS` evenly spaced rows of a table, usable as a source of columns."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
@@ -42,17 +37,17 @@ class Sample:
         self.n_rows = min(SAMPLE_ROWS, self._n_stored)
 
     def note_changed(self, n_rows: int) -> None:
-        """Take note that so many of the table's rows may have been changed where they lie."""
+        """Record that `n_rows` rows may have been changed in place."""
         self._n_changed += n_rows
 
     def is_good(self) -> bool:
-        """Say whether a sample that is taken now would be much the same."""
+        """Whether few rows have changed, and no dictionary has been replaced, since the sample was taken."""
         n_changed = self._n_changed + abs(self._table.n_stored - self._n_stored)
         pools = list(map(id, self._table.pools.values()))
         return n_changed <= STALE_SHARE * self._n_stored and pools == self._pools
 
     def column(self, column_id: int) -> Value:
-        """Give one column; shape (n_rows,)."""
+        """Return a column of the sampled rows."""
         found = self._columns.get(column_id)
         if found is None:
             found = self._columns[column_id] = self._gather(column_id)

@@ -1,9 +1,13 @@
-"""Collect what reads that give the same columns answer: rows, the first rows, or groups.
+"""Collect the results of reads with the same output: all rows, the first rows, or aggregates.
 
-Rules of the file: pairs come in any order, from blocks of the table and from
-snapshots of changed rows, and the answer does not depend on it. A read with an
-error anywhere in its scope fails as a whole, and alone; so does one that would
-hold more than its limits allow.
+The scan adds matches on stored rows, and the replay adds matches on the versions of changed rows.
+`Collector.results` then builds the result pages for each sender.
+
+Invariants:
+
+- The result does not depend on the order in which matches arrive.
+- A read fails as a whole if any row in its scope has an error, or if it exceeds a size limit. Other reads are
+  unaffected.
 """
 
 from __future__ import annotations
@@ -48,13 +52,13 @@ _TOO_LONG = (
 )
 
 VALUES_MAX = 1 << 21
-"""Values of outputs that are worked out at a time: of thousands of outputs, for few rows."""
+"""The most output values computed at a time, so that very wide outputs are computed for few rows."""
 
 PAIRS_MIN = 1_024
-"""Fewer pairs do not repay the calls of `Totals` or of pruning."""
+"""With fewer pairs, `Totals` and LIMIT pruning cost more than they save."""
 
 SHARED_MATCHES_MIN = (1.0, 1 / 96)
-"""Reads share the work on a whole block if they match a row this often: in all, plus for each read."""
+"""(a, b): outputs are computed once for a whole block if its rows average a + b * reads matches."""
 
 DENSE_SHARE_MIN = 1 / 8
 """A read that matches this share of a block may aggregate it in place."""
@@ -62,20 +66,15 @@ DENSE_SHARE_MIN = 1 / 8
 _FEW_READS = 4
 
 _CACHED_PAIRS = 1 << 16
-"""Pairs are aggregated in pieces whose intermediate arrays stay in the cache."""
+"""Pairs are aggregated in chunks whose intermediate arrays stay in the cache."""
 
 _NONE: frozenset[int] = frozenset()
 
 
 class Reader:
-    """The answers of one group of reads, as they grow.
+    """Accumulates the results of a group of reads, which are identified by their local index.
 
-    Parameters
-    ----------
-    group : Group
-    key_ids : tuple of int
-        Columns of the primary or hidden key, for telling which row failed.
-    evaluator : Evaluator
+    `key_ids` are the primary or hidden key columns, by which a failed row is reported.
     """
 
     def __init__(self, group: Group, key_ids: tuple[int, ...], evaluator: Evaluator) -> None:
@@ -85,7 +84,7 @@ class Reader:
         self._failures = Failures()
         self._crowded: dict[int, str] = {}
         self.cancelled: Mask | None = None
-        """Reads that nobody waits for; shape (n_operations,); None if there are none."""
+        """Which reads are cancelled, or None if none is."""
         shape = group.plan.shape
         self._grouping: Grouping | None = None
         self._totals: Totals | None = None
@@ -95,7 +94,7 @@ class Reader:
             self._terms = [*shape.group_by, *(aggregate.term for aggregate in shape.aggregates)]
         else:
             self._terms = [projection.term for projection in shape.projections]
-        # Plain columns are no errors: they are gathered when it is known for which rows.
+        # Plain columns cannot fail, so they are copied late, once the result rows are known.
         self._late = {place for place, term in enumerate(self._terms) if isinstance(term, ColumnRef)}
         outputs = [projection.term for projection in shape.projections]
         self._rows = AllRows(outputs)
@@ -105,17 +104,16 @@ class Reader:
 
     @property
     def members(self) -> Members:
-        """The group's reads."""
         return self._group.members
 
     @property
     def held(self) -> tuple[int, int]:
-        """The number of rows, groups and partial states collected so far, and of the values of each."""
+        """The number of rows, groups and partial states collected so far, and the values per entry."""
         sinks = (self._rows, self._grouping, self._totals)
         return sum(each.n_entries for each in sinks if each is not None), len(self._terms)
 
     def cancel(self, wanted: Collection[tuple[ProcessId, int]]) -> None:
-        """Forget reads, by sender and number: they get no answer, not even a failure."""
+        """Cancel reads by (sender, number). They get no result, not even a failure."""
         members = self.members
         named = enumerate(zip(members.sender.tolist(), members.number.tolist(), strict=True))
         found = [local for local, (sender, number) in named if (members.senders[sender], number) in wanted]
@@ -255,7 +253,7 @@ class Reader:
         self._drop_crowded()
 
     def join(self, other: Reader) -> None:
-        """Add what another reader of the group has read elsewhere; that one is not used any more."""
+        """Merge another scan task's collector for the same group, consuming it."""
         self._failures.join(other._failures)
         self._crowded |= other._crowded
         if other.cancelled is not None:
@@ -270,7 +268,7 @@ class Reader:
         self._drop_crowded()
 
     def _drop(self, answers: Grouping | AllRows, crowded: list[int], text: str) -> None:
-        """Fail reads that hold too much, and forget what they hold."""
+        """Fail reads that exceed a size limit, and free their rows or groups."""
         if crowded:
             self._crowded |= dict.fromkeys(crowded, text)
             answers.drop(crowded)
@@ -290,7 +288,7 @@ class Reader:
     def _gathered(
         self, top: TopRows, source: Source, rows: I64, operations: I64, values: list[Value | None]
     ) -> tuple[I64, list[Value]]:
-        """Give the rows that may be in the answer, with the columns that were left for later."""
+        """Drop the rows that cannot be within the limit, and fetch the late columns of the rest."""
         first = int(operations.min()) if len(operations) >= PAIRS_MIN else None
         limits = top.limits[:0] if first is None else top.limits[first : int(operations.max()) + 1]
         if first is not None and (stripes := leading.n_stripes(limits, len(operations))):
@@ -320,7 +318,7 @@ class Reader:
     def answers(
         self, workers: Workers = IN_TURN
     ) -> tuple[list[tuple[ProcessId, Rows | Partials]], dict[int, Failed]]:
-        """Give all answers: pieces by sender, in order; and the failed reads by local number."""
+        """Return the result pages in order, each with its sender, and the failures by local index."""
         pieces = self._groups_of_all() if self._grouping is not None else self._rows_of_all(workers)
         told: dict[int, tuple[tuple[Scalar, ...], str]] = {
             local: ((), text) for local, text in self._crowded.items()
@@ -376,6 +374,7 @@ class Reader:
             heavy = (sums(weight, offsets) > ANSWER_BYTES_MAX).nonzero()[0]
             if len(heavy) == 0:
                 break
+            # Fail the oversized reads, and lay out the others again.
             by_place = np.argsort(place, kind="stable")[int(np.count_nonzero(place < 0)) :]
             self._crowded |= dict.fromkeys(by_place[heavy].tolist(), _TOO_LONG)
         columns = columns or [empty(projection.term.type) for projection in projections]
@@ -394,10 +393,9 @@ class Reader:
         return answers
 
     def _layout(self) -> tuple[list[tuple[ProcessId, I64]], I64]:
-        """Give the reads that did not fail, by sender, and each read's place among them.
+        """Return the successful reads by sender, and each read's position in that order, or -1.
 
-        Answers are laid out sender by sender and then in order, so that each
-        sender's are one slice.
+        Results are laid out in this order, so each sender's rows are one slice.
         """
         members = self._group.members
         if (
@@ -419,7 +417,7 @@ class Reader:
         return senders, place
 
     def _names_of(self, locals_: I64) -> tuple[I64, I64, I64, tuple[Scope, ...]]:
-        """Give numbers, positions and scopes of some reads."""
+        """Return the header fields of some reads: numbers, log positions, scope indices and scopes."""
         members = self._group.members
         named = members.scopes
         scopes = members.scope[locals_]
@@ -431,7 +429,7 @@ class Reader:
 
 
 def _column(value: Value, piece: Cut) -> Column:
-    """Give the rows of one piece."""
+    """Return one page's slice of a column."""
     if piece.stop - piece.start < len(value.data):
         value = value.slice(piece.start, piece.stop)
     return to_column(value)
@@ -440,9 +438,9 @@ def _column(value: Value, piece: Cut) -> Column:
 def _cut_by_sender(
     senders: list[tuple[ProcessId, I64]], offsets: I64, weight: I64 | None
 ) -> Iterator[tuple[ProcessId, I64, Cut, I64]]:
-    """Give the pieces of each sender's answers: the reads, where they lie in all, offsets inside.
+    """Yield each page as (sender, its reads, its span in the whole layout, its reads' offsets in the page).
 
-    Without weights each sender's are one piece.
+    If `sizes` is None, each sender gets one page.
     """
     first = 0
     for sender, locals_ in senders:

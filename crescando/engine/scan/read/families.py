@@ -1,6 +1,6 @@
-"""Hand the matches of a batch to its readers.
+"""Route the matches of a batch's reads to their collectors.
 
-Shapes with the same `Plan.output` form a *family*, whose results one `Reader` collects and lays out once.
+Shapes with the same `Plan.output` form a *family*, whose results one `Collector` gathers and lays out once.
 """
 
 from __future__ import annotations
@@ -27,16 +27,16 @@ from crescando.engine.storage.segment import Block
 from crescando.types import ProcessId
 
 HELD_PAIRS_MAX = 1 << 18
-"""Up to this many pairs of a segment wait for those of its next blocks, which saves calls per family."""
+"""Up to this many pairs are buffered across the blocks of a segment, which saves calls per family."""
 
 
 class Families:
-    """Which groups of a batch share a reader.
+    """The assignment of a batch's reads to families, shared by all scan tasks.
 
     Attributes
     ----------
     family_of, number_of : ndarray of int64, shape (n_operations,)
-        By place in the batch, the family of a read and its number there.
+        By batch index, the family of a read and its local index there.
     """
 
     def __init__(
@@ -57,21 +57,16 @@ class Families:
 
     @cached_property
     def weights(self) -> NDArray[np.float64]:
-        """By family, the relative cost of handing it bitmaps."""
+        """By family, the relative cost of passing it bitmaps."""
         return np.array([1 / 32 if _only_counts(each.plan.shape) else 4.0 for each in self._united])
 
     def reader(self, family: int) -> Reader:
-        """Return a new, empty reader."""
+        """Return a new, empty collector."""
         return Reader(self._united[family], self._key_ids, self._evaluator)
 
 
 class Readers:
-    """What the reads of a batch have read in some part of the table.
-
-    Parameters
-    ----------
-    families : Families
-    """
+    """The collectors of one scan task: one per family, created on first use."""
 
     def __init__(self, families: Families) -> None:
         self._families = families
@@ -86,11 +81,11 @@ class Readers:
         return reader
 
     def add(self, index: int, source: Source, rows: I64, operations: I64, errors: Errors | None) -> None:
-        """Add pairs of a group, by its index; see `Reader.add`."""
+        """Add pairs of the group at `index`, with operations given by local index; see `Collector.add`."""
         self.add_matched(source, Matched(rows, self._families.groups[index].order[operations], errors))
 
     def add_matched(self, source: Source, found: Matched) -> None:
-        """Add pairs of any reads, identified by their place in the batch."""
+        """Add pairs of any reads, identified by their batch index."""
         if (
             not isinstance(source, Block)
             or source.n_rows == source.segment.n_rows
@@ -104,7 +99,7 @@ class Readers:
         self._n_held += len(found.rows)
 
     def flush(self) -> None:
-        """Hand on the pairs that are held; required before any row changes."""
+        """Pass the buffered pairs to the collectors; required before any row changes."""
         if self._held:
             first = self._held[0][0]
             whole = Block(
@@ -122,12 +117,12 @@ class Readers:
             self._reader(family).add(source, some.rows, some.operations, some.errors)
 
     def add_block(self, block: Block, places: I64, visible: Mask | None) -> None:
-        """Add a block to some reads of one group; see `Reader.add_block`."""
+        """Add a block to some reads of one group; see `Collector.add_block`."""
         reader = self._reader(int(self._families.family_of[places[0]]))
         reader.add_block(block, self._families.number_of[places], visible)
 
     def add_bitmaps(self, block: Block, found: Bitmaps) -> None:
-        """Add the matches of any grouped or limited reads; see `Reader.add_bitmaps`."""
+        """Add the matches of any grouped or limited reads; see `Collector.add_bitmaps`."""
         families = self._families.family_of[found.operations]
         # Few matches are not worth a call for each family.
         n_matches = np.bincount(families, found.counts, len(self._families))
@@ -151,7 +146,7 @@ class Readers:
         return remaining
 
     def join(self, other: Readers) -> None:
-        """Add what was read elsewhere; those readers are not used any more."""
+        """Merge the collectors of another scan task, consuming them."""
         for family, reader in other._made.items():
             if family in self._made:
                 self._made[family].join(reader)
@@ -159,7 +154,7 @@ class Readers:
                 self._made[family] = reader
 
     def all(self) -> Iterator[Reader]:
-        """Return the reader of every family, including those without matches."""
+        """Return the collector of every family, including those without matches."""
         return map(self._reader, range(len(self._families)))
 
 

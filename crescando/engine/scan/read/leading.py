@@ -1,7 +1,7 @@
 """Discard most matches of reads with a LIMIT before they are sorted.
 
-Rows are dealt into stripes. If a read's k-th smallest stripe minimum is t, it has at least k rows up to t
-and needs none beyond. Unlike a running threshold, this works in any order of the rows.
+Rows are distributed over disjoint *stripes*. If a read's k-th smallest stripe minimum is t, at least k of its
+rows have keys up to t, so it needs none above t. Unlike a running threshold, this works for any row order.
 """
 
 from __future__ import annotations
@@ -26,7 +26,10 @@ _SPAN_MAX = 1 << 62
 
 
 def sort_key(columns: Iterable[tuple[Value, bool]]) -> I64:
-    """Combine the first (value, is descending) into natural numbers that may tie but never misorder."""
+    """Combine the first sort columns into one non-negative key per row, which may tie but never misorders.
+
+    Each column is given as (value, is descending).
+    """
     combined, span = None, 1
     for value, is_descending in islice(columns, _COLUMNS_MAX):
         keys = value.keys().astype(np.int64, copy=False)

@@ -1,4 +1,7 @@
-"""Number the distinct combinations of keys as they occur, one key column after another."""
+"""Assign dense group numbers for GROUP BY and DISTINCT, in order of first occurrence.
+
+`totals` chains one `Numbering` per key column: the numbers of one column are the *parents* of the next.
+"""
 
 from __future__ import annotations
 
@@ -20,7 +23,7 @@ _NULL = 1 << 30
 
 
 class Numbering:
-    """Gives consecutive numbers to the distinct combinations of a *parent* number and a value."""
+    """Numbers the distinct (parent, value) pairs, by a direct-address array of *cells* or a hash table."""
 
     def __init__(self) -> None:
         self.size = self._n_rows = 0

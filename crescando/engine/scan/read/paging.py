@@ -1,9 +1,10 @@
-"""Long answers are cut into pieces, so that no message of results is large.
+"""Split long results into pages, so that no result message is large.
 
-Rules of the file: a piece is a run of the rows (or groups) of several reads, laid
-end to end; where it is cut lies inside a read, which then goes on in the next
-piece. What rows weigh is a function of their values alone, so that a read's
-size, and whether it is too much, does not depend on who shares its scan.
+The rows or groups of several reads are laid end to end, and a page is a slice of them. A read's result may
+therefore continue on the next page.
+
+A row's size depends only on its values, so whether a read exceeds the size limit does not depend on the
+storage layout or on the other reads in its scan.
 """
 
 from __future__ import annotations
@@ -19,23 +20,22 @@ from crescando.engine.columns.sort_keys import I64
 from crescando.engine.expressions.values import Value
 
 PIECE_BYTES = 8 << 20
-"""About what one piece weighs: enough to be carried well, little enough to let others between."""
+"""The target size of a page: large enough to send efficiently, small enough not to delay other messages."""
 
 ANSWER_BYTES_MAX = 256 << 20
-"""What the answer of one read over one process's scope may weigh; beyond it the read fails, alone."""
+"""The largest result of one read on one storage process. A read that exceeds it fails."""
 
 
 @dataclass(frozen=True, slots=True)
 class Cut:
-    """One piece: rows ``start:stop``, reads ``first:last`` of which it holds some.
+    """One page: rows ``start:stop``, which belong to reads ``first:last``.
 
     Attributes
     ----------
-    start, stop, first, last : int
     part : int
-        How many pieces of its first read's answer come before.
+        The number of earlier pages of its first read.
     has_more : bool
-        Whether its last read's answer goes on in the next piece.
+        Whether its last read continues on the next page.
     """
 
     start: int
@@ -47,15 +47,12 @@ class Cut:
 
 
 def weights(values: Sequence[Value], n_rows: int) -> I64:
-    """Give what each row weighs in bytes: its values, with the texts in full.
-
-    Rows of which all together are at most one piece are given as weighing nothing.
-    """
+    """Return the bytes of each row, including its strings; all zeros if the rows certainly fit one page."""
     weight = np.zeros(n_rows, np.int64)
     if are_light(values, n_rows):
         return weight
     for value in values:
-        # By type: how narrow codes are kept, and whether a mask is, depends on the layout.
+        # Use the type's width, since the stored width and the presence of a mask depend on the layout.
         weight += PHYSICAL[value.type].itemsize + 1
         if value.pool is not None:
             codes = np.ascontiguousarray(value.data, np.int32)
@@ -66,43 +63,36 @@ def weights(values: Sequence[Value], n_rows: int) -> I64:
 
 
 def are_light(values: Sequence[Value], n_rows: int) -> bool:
-    """Say whether rows are certainly one piece at most, all of them together."""
+    """Whether all rows certainly fit one page."""
     return sum(map(_weight_max, values)) * n_rows <= PIECE_BYTES
 
 
 def _weight_max(value: Value) -> int:
-    """Give at least what any row of a value weighs."""
+    """Return an upper bound on the bytes of a column in one row."""
     return PHYSICAL[value.type].itemsize + 1 + (0 if value.pool is None else value.pool.longest)
 
 
 def sums(weight: I64, offsets: I64) -> I64:
-    """Give what the rows of each read weigh together."""
+    """Return the total bytes of each read, given the bytes of each row and the reads' row offsets."""
     ends = np.append(0, np.cumsum(weight))
     total: I64 = ends[offsets[1:]] - ends[offsets[:-1]]
     return total
 
 
 def cut(weight: I64, offsets: I64) -> Iterator[Cut]:
-    """Cut reads' rows into pieces.
-
-    Parameters
-    ----------
-    weight : ndarray of int64, shape (n_rows,)
-    offsets : ndarray of int64, shape (n_reads + 1,)
-        From 0 to `n_rows`.
-    """
+    """Split rows into pages, given the bytes of each row and the reads' offsets, from 0 to the row count."""
     n_rows, n_reads = len(weight), len(offsets) - 1
     ends = np.cumsum(weight)
     if n_rows == 0 or int(ends[-1]) <= PIECE_BYTES:
         yield Cut(0, n_rows, 0, n_reads, 0, False)
         return
-    # The row on which a multiple of the piece's size falls ends its piece.
+    # A page ends with the row that reaches the next multiple of the page size.
     marks = np.arange(1, int(ends[-1]) // PIECE_BYTES + 1) * PIECE_BYTES
     inner = np.unique(np.searchsorted(ends, marks) + 1)
     bounds = [0, *(bound for bound in inner.tolist() if bound < n_rows), n_rows]
     begins, finishes = offsets[:-1], offsets[1:]
     for number, (start, stop) in enumerate(pairwise(bounds)):
-        # A read without rows belongs to the piece that begins where it lies, or to the last one.
+        # A read without rows belongs to the page that covers its offset, or to the last page.
         first = int(min(np.searchsorted(finishes, start, "right"), np.searchsorted(begins, start)))
         last = n_reads if stop == n_rows else int(np.searchsorted(begins, stop))
         origin = int(begins[first])

@@ -1,13 +1,12 @@
-"""The rows that reads with the same outputs answer with: all of them, or the first few.
+"""Hold the result rows of a collector's reads: all matches (`AllRows`) or the first few (`TopRows`).
 
-Rules of the file: rows come in any order and the answer does not depend on it.
-Plain columns of stored rows stay where they are until all rows are known, and
-are then copied once, into the place that they have in the answer: rows that
-answer a read directly are changed by no write of the batch.
-For `TopRows` the order of a read's rows is total: the stated sort, then all
-output columns, so that rows which tie in everything are the same row to
-whoever reads them, and every layout keeps the same ones (NULL first ascending,
-NaN above everything). Of each read little more than its limit is held.
+Plain columns of stored rows are materialised late: only row numbers are kept, and the values are copied once,
+directly to their position in the result. This is safe because such rows are clean: no write of the batch
+changes them.
+
+`TopRows` uses a total order: the ORDER BY columns, then all other output columns, with NULL lowest and NaN
+highest. Rows that still tie are indistinguishable, so the result depends on neither the storage layout nor
+the arrival order.
 """
 
 from __future__ import annotations
@@ -40,17 +39,16 @@ _KERNEL_ROWS = 128
 
 @dataclass(slots=True)
 class _Piece:
-    """Some rows.
+    """Some result rows, as parallel arrays.
 
     Attributes
     ----------
     operations : ndarray of int64, shape (n,)
-    values : sequence of Value or None, shape (n,)
-        The outputs; None for those that are still in the table.
-    block : Block or None
-        Where the columns among the outputs still are.
-    rows : ndarray of int64 or None
-        Rows of the block's segment.
+        The read to which each row belongs.
+    values : sequence of Value or None
+        The outputs; None for a column that is still in the table.
+    block, rows : Block and ndarray of int64, or None
+        Where those columns are. Rows are numbered from the start of the block's segment.
     """
 
     operations: I64
@@ -59,7 +57,7 @@ class _Piece:
     rows: I64 | None = None
 
     def keep(self, kept: Mask) -> _Piece:
-        """Give some of the rows."""
+        """Return a subset of the rows."""
         return _Piece(
             self.operations[kept],
             [None if value is None else value.take(kept) for value in self.values],
@@ -69,13 +67,7 @@ class _Piece:
 
 
 class AllRows:
-    """Rows of some reads, as they are found.
-
-    Parameters
-    ----------
-    terms : sequence of Term
-        The outputs. Those that are columns may be left in the table until all rows are known.
-    """
+    """All matching rows of some reads, whose output expressions are `terms`."""
 
     def __init__(self, terms: Sequence[Term]) -> None:
         self._terms = terms
@@ -90,17 +82,9 @@ class AllRows:
         block: Block | None = None,
         rows: I64 | None = None,
     ) -> None:
-        """Add rows.
+        """Add rows, given the read and the error-free outputs of each.
 
-        Parameters
-        ----------
-        operations : ndarray of int64, shape (n,)
-        values : sequence of Value or None, shape (n,)
-            The outputs, without errors; None for columns that are left where they are.
-        block : Block, optional
-            Where they are left.
-        rows : ndarray of int64, shape (n,), optional
-            Rows of the block.
+        An output of None is a plain column, to be copied later from `rows` of `block`.
         """
         if block is not None and rows is not None and block.start:
             rows = rows + block.start
@@ -113,20 +97,20 @@ class AllRows:
         return self._n_pending
 
     def join(self, others: AllRows) -> None:
-        """Add the rows that were found elsewhere, behind ours."""
+        """Append the rows of another scan task."""
         self._pieces.extend(others._pieces)
         self._n_pending += others._n_pending
 
     def crowded(self) -> list[int]:
-        """Give the reads whose rows so far weigh more than one answer may, their texts left out.
+        """Return the reads that already exceed `RESULT_BYTES_MAX`, not counting their strings.
 
-        Looks only when all reads together have grown to twice what they were.
+        The reads are counted again only after the total number of rows has doubled.
         """
         n_rows = self._n_pending
         if n_rows <= 2 * self._n_checked or n_rows * len(self._terms) * 9 <= ANSWER_BYTES_MAX:
             return []
         row_bytes = sum(PHYSICAL[term.type].itemsize + 1 for term in self._terms)
-        # Never more than what is weighed at the end: who is told depends on no layout.
+        # This never exceeds the final size, so which reads fail does not depend on the layout.
         if n_rows * row_bytes <= ANSWER_BYTES_MAX:
             return []
         self._n_checked = n_rows
@@ -135,25 +119,14 @@ class AllRows:
         return [int(operation) for operation in found]
 
     def drop(self, operations: Sequence[int]) -> None:
-        """Forget the rows of some reads."""
+        """Discard the rows of some reads."""
         self._pieces = [piece.keep(~np.isin(piece.operations, operations)) for piece in self._pieces]
         self._n_pending = sum(len(piece.operations) for piece in self._pieces)
 
     def lay_out(self, place: I64, n_places: int, workers: Workers = IN_TURN) -> tuple[I64, list[Value]]:
-        """Give all rows, read by read.
+        """Return (offsets, columns) with the rows grouped by read; there are no columns if nothing was added.
 
-        Parameters
-        ----------
-        place : ndarray of int64, shape (n_operations,)
-            Where in the layout each read's rows lie; below 0 to leave them out.
-        n_places : int
-        workers : Workers, optional
-            Who copies the rows.
-
-        Returns
-        -------
-        offsets : ndarray of int64, shape (n_places + 1,)
-        values : list of Value, empty if there are no rows at all
+        `positions` gives each read's position among the `n_reads` results, or -1 to omit its rows.
         """
         if not self._pieces:
             return np.zeros(n_places + 1, np.int64), []
@@ -165,7 +138,7 @@ class AllRows:
     def _gather(
         self, outputs: Sequence[int], at: I64, n_rows: int, workers: Workers = IN_TURN
     ) -> list[Value]:
-        """Return some outputs with pending row i at ``at[i]``; rows placed at `n_rows` are left out."""
+        """Return some outputs with pending row i at ``at[i]``; rows placed at `n_rows` are omitted."""
         rooms = [
             (output, term.column, self._room(output, term, n_rows))
             for output in outputs
@@ -175,7 +148,7 @@ class AllRows:
         if workers.width == 1:
             self._copy(rooms, at, 0, len(at))
         elif rooms:
-            # Each takes some rows of all columns: one column takes longer than another.
+            # Divide the work by rows, since columns differ in cost.
             bounds = [len(at) * share // workers.width for share in range(workers.width + 1)]
             workers.run([partial(self._copy, rooms, at, start, stop) for start, stop in pairwise(bounds)])
         made = {output: room.slice(0, n_rows) for output, _, room in rooms}
@@ -192,7 +165,7 @@ class AllRows:
         return operations[0] if len(operations) == 1 else np.concatenate(operations)
 
     def _unite(self) -> None:
-        """Put consecutive pieces together that are all in one segment and only there."""
+        """Merge consecutive chunks that hold only row numbers of the same segment."""
         united: list[_Piece] = []
         for _, some in groupby(self._pieces, _segment_id):
             pieces = list(some)
@@ -205,7 +178,7 @@ class AllRows:
         self._pieces = united
 
     def _room(self, output: int, term: ColumnRef, n_rows: int) -> Value:
-        """Make room for a column; all rows that are left out go to one place more than there are rows."""
+        """Allocate an output column, with one extra element that receives all omitted rows."""
         has_mask, pool = False, None
         for piece in self._pieces:
             if piece.block is not None:
@@ -220,7 +193,7 @@ class AllRows:
         return Value(term.type, np.empty(n_rows + 1, PHYSICAL[term.type]), valid, None, pool)
 
     def _copy(self, rooms: Sequence[tuple[int, int, Value]], at: I64, start: int, stop: int) -> None:
-        """Copy the columns of rows ``start:stop``, of all pieces end to end, to their places."""
+        """Copy the plain columns of pending rows ``start:stop`` to their positions in the output."""
         copy_widened, copy_bits = (
             kernels.selected(reducing.copy_widened),
             kernels.selected(reducing.copy_bits),
@@ -253,7 +226,7 @@ class AllRows:
                     copy_bits(room.valid, places, segment.valid[column].packed, rows)
 
     def _computed(self, output: int, order: I64) -> Value:
-        """Give an output that is no column, its rows in another order."""
+        """Return a computed output, with its rows in the given order."""
         values = [value for piece in self._pieces if (value := piece.values[output]) is not None]
         return concatenate(values, [len(piece.operations) for piece in self._pieces]).take(order)
 
@@ -267,16 +240,7 @@ def _is_given(value: Value | None) -> bool:
 
 
 class TopRows(AllRows):
-    """The first rows of some reads.
-
-    Parameters
-    ----------
-    terms : sequence of Term
-        The outputs.
-    order : sequence of Sort
-    limits : ndarray of int64, shape (n_operations,)
-        How many rows each read keeps.
-    """
+    """The first rows of some reads, each with its own limit. Excess rows are trimmed as they accumulate."""
 
     def __init__(self, terms: Sequence[Term], order: Sequence[Sort], limits: I64) -> None:
         super().__init__(terms)
@@ -311,8 +275,8 @@ class TopRows(AllRows):
         return max(self._limits[operations].tolist(), default=0)
 
     def crowded(self) -> list[int]:
-        """Give the reads whose first rows weigh too much; see `AllRows.crowded`."""
-        # Rows that will not stay do not count: where they are cut off depends on the layout.
+        """Return the reads whose first rows exceed the size limit; see `AllRows.oversized`."""
+        # Check only right after a trim, since the number of excess rows depends on the layout.
         return super().crowded() if self._n_pending == self._n_cut else []
 
     def add(
@@ -327,7 +291,7 @@ class TopRows(AllRows):
         self._cut_if_many()
 
     def join(self, others: AllRows) -> None:
-        """Add the rows that were found elsewhere; see `AllRows.join`."""
+        """Append the rows of another scan task."""
         super().join(others)
         self._cut_if_many()
 
@@ -336,7 +300,7 @@ class TopRows(AllRows):
             self._cut()
 
     def lay_out(self, place: I64, n_places: int, workers: Workers = IN_TURN) -> tuple[I64, list[Value]]:
-        """Give the first rows, read by read and in order; see `AllRows.lay_out`."""
+        """Return the first rows of each read, in sort order; see `AllRows.lay_out`."""
         if not self._pieces:
             return super().lay_out(place, n_places, workers)
         operations = self._operations()
@@ -350,7 +314,7 @@ class TopRows(AllRows):
         return self._gather(outputs, at, n_rows)
 
     def _cut(self) -> None:
-        """Keep the first rows only, in order."""
+        """Keep only the first rows of each read, in sort order."""
         operations = self._operations()
         kept = self._first(operations)
         values = self._outputs(range(len(self._terms)), kept, np.arange(len(kept)), len(kept))
@@ -378,7 +342,7 @@ class TopRows(AllRows):
         return first
 
     def _roughly(self, operations: I64, key: Value) -> I64:
-        """Give the rows that the first sort key does not rule out."""
+        """Return the rows that the first sort key does not rule out."""
         keys = self._first_keys(key)
         if len(self._limits) == 1 and 0 < (limit := int(self._limits[0])) <= len(keys):
             within: Mask = keys <= np.partition(keys, limit - 1)[limit - 1]
@@ -389,11 +353,11 @@ class TopRows(AllRows):
         at_limit = (ranks == self._limits[ordered] - 1).nonzero()[0]
         bound = np.full(len(self._limits), KEY_MAX)
         bound[ordered[at_limit]] = keys[order[at_limit]]
-        # Rows that tie with the last one are told apart by the other keys.
+        # Keep ties with the last row; the other sort keys decide them.
         return (keys <= bound[operations]).nonzero()[0]
 
     def _first_keys(self, key: Value) -> I64:
-        """Give one integer per row that never orders two rows wrongly, though it may not tell them apart."""
+        """Return an integer key per row for the first sort column, which may tie but never misorders."""
         keys = key.keys().astype(np.int64, copy=False)
         if key.valid is not None:
             keys = np.where(key.valid, keys, np.int64(KEY_MIN))

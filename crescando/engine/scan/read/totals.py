@@ -1,4 +1,4 @@
-"""Aggregate many rows into arrays with a slot for each read and group, which last for the whole scan.
+"""Aggregate a collector's matches into arrays with a *slot* per read and group, kept for the whole scan.
 
 Counts, exact sums and extremes of numbers become *fields*: integers per row that are summed or minimized
 per slot. A field is computed once per row however many reads match it, so that bitmaps can be aggregated
@@ -26,7 +26,7 @@ from crescando.engine.scan.read.numbering import Numbering
 from crescando.engine.statement.shape import Aggregate
 
 SLOTS_MAX = 1 << 19
-"""With more slots, or eight times the distinct values, the totals move into the `Grouping`."""
+"""The totals are flushed when there are more slots than this; eight distinct values count as one slot."""
 
 CELLS_MAX = 1 << 21
 """The limit on the groups of a block times its bitmaps and fields."""
@@ -43,7 +43,7 @@ Field = tuple[int, int]
 
 
 class Totals:
-    """Rows on their way into a `Grouping`, which must not be read before `flush`."""
+    """A pre-aggregation buffer for a `Grouping`, which must not be read before `flush`."""
 
     def __init__(self, grouping: Grouping, aggregates: Sequence[Aggregate], n_operations: int) -> None:
         self._grouping, self._aggregates, self._n_operations = grouping, aggregates, n_operations
@@ -261,7 +261,7 @@ def _magnitude(numbers: Numbers) -> int:
 
 def _reduce(found: Bitmaps, cells: I64, n_cells: int, fields: dict[Field, Numbers]) -> dict[Field, I64]:
     """Aggregate the fields and count the rows; each result has the shape (bitmaps, cells)."""
-    # The count travels in the low bits of a small sum, which saves a pass.
+    # Carry the count in the low bits of a small sum, which saves a pass.
     room = (1 << 62 - _COUNT_BITS) // len(cells) if len(cells) < 1 << _COUNT_BITS else 0
     carrier = next(
         (x for x, numbers in fields.items() if x[1] != _MINIMUM and _magnitude(numbers) < room), None

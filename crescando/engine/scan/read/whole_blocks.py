@@ -1,6 +1,7 @@
 """Aggregate a block, or select its first rows, directly on the stored encodings.
 
-This applies to reads of plain columns, which cannot fail, and needs no list of matching rows.
+A collector uses this for reads that match all or much of a block. It applies only to plain columns, which
+cannot fail, and needs no list of matching rows.
 """
 
 from __future__ import annotations
@@ -39,7 +40,7 @@ _TIES_MAX = 64
 """More surplus candidates than this are pruned by the next sort column."""
 
 _CANDIDATES_MAX = 1 << 18
-"""Larger results arrive in pieces, so that the size limit is checked as they grow."""
+"""Larger results are added as chunks of pairs, so that the size limit is checked as they grow."""
 
 
 def add_block(
@@ -63,7 +64,7 @@ def add_block(
 
 @dataclass(slots=True)
 class _Encoded:
-    """A column of a block as it is stored; `base` and `scale` are as in `Narrowed`."""
+    """A column of a block as it is stored; `base` and `scale` are its frame-of-reference encoding."""
 
     type: DataType
     numbers: NDArray[Any]

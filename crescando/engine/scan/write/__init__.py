@@ -1,5 +1,6 @@
-"""Application of writes in log order.
+"""Apply a cycle's writes, and the reads between them, in log order.
 
-Entry point: `writer`.
-Reading order: matches, write_set, replay, writer, inserts, coalescing.
+Before the scan, `inserts` prepares the inserted rows. The scan records the dirty rows (`write_set`) and their
+`matches`. `replay` then orders the operations on each row image, and `writer` applies them, or `coalescing`
+many at once. `capture` records the changes for feeds.
 """

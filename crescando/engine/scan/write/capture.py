@@ -1,4 +1,4 @@
-"""Records the rows that one cycle changes; see `engine.changes`."""
+"""Record the before and after values of the rows that one cycle changes, for feeds; see `engine.changes`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,10 @@ from crescando.engine.storage.table import Table
 
 
 class Recorder:
-    """Call `before` and then `after` for each application of writes to row images."""
+    """Captures row changes. `RowWriter` calls `before` and then `after` around each application of writes.
+
+    Beyond `CAPTURED_MAX` changes, only the last log position is reported, without events.
+    """
 
     def __init__(self, table: Table) -> None:
         self._table = table

@@ -1,13 +1,12 @@
-"""Streaks: writes that follow one another on one row, done at once for all rows.
+"""Apply a *run* of consecutive writes to one row in a single step, for all rows at once.
 
-Rules of the file: in rounds a row advances one write at a time. Where nothing that
-a write of the batch changes is tested, and all that the writes do is to put a
-constant in a column or to add one to it, every version of the row is known
-without going through the ones before: the last constant put, and the sum of
-what was added since. An upsert of a row that lives puts constants, an insert is
-rejected. A row on which anything else could fail (NULL, an error, a number
-beyond the column's type) is left to the rounds, which do it step by step; so
-are births and deaths.
+`replay` otherwise needs one round per write of a row, which is slow for a heavily updated counter. If the
+writes only assign or add constants, and change no column that a predicate tests, every version of a column is
+the last constant assigned plus a prefix sum. An upsert of a live row counts as an assignment, and an insert
+of one is rejected as a duplicate.
+
+A run ends before a write that deletes the row or might fail (an error, a NULL operand, an overflow). Such
+writes, and those that create a row, are left to the rounds.
 """
 
 from __future__ import annotations
@@ -39,16 +38,16 @@ from crescando.engine.storage.table import Table
 from crescando.schema import DataType
 
 _LONG = 4
-"""Shorter streaks go by rounds: a guess at where finding one costs as much as the rounds it saves."""
+"""The shortest run that is coalesced: a guess at where finding it costs as much as the rounds it saves."""
 
 _FIRST = 1
-"""So short is none that it goes by rounds, as long as all is new and most writes can be done at once."""
+"""The shortest run on the first pass over a window, if at least half of its writes can be coalesced."""
 
 _MANY = 256
-"""From this many writes on, even short streaks repay the fixed cost of finding them."""
+"""From this many writes on, even short runs repay the fixed cost of finding them."""
 
 _PIECE = 1 << 14
-"""About so many writes are worked out together, so that what is worked out stays in the cache."""
+"""About this many writes are computed together, so that the intermediate arrays stay in the cache."""
 
 _FAR = 1 << 40
 
@@ -57,14 +56,9 @@ _SUM_MAX = float(1 << 62)
 
 @dataclass(slots=True)
 class Versions:
-    """What a column holds after each write of some streaks.
+    """A column's value after each write of some runs.
 
-    Attributes
-    ----------
-    value : Value, shape (n_writes,)
-        Undefined where nothing was put, and nothing added, since a streak's beginning.
-    touched : ndarray of bool, shape (n_writes,)
-        Where it is defined.
+    `value` is defined only where `touched`: from the run's first write to this column onwards.
     """
 
     value: Value
@@ -73,16 +67,14 @@ class Versions:
 
 @dataclass(slots=True)
 class Streak:
-    """Streaks of some images, end to end.
+    """One run of writes for each of some row images, laid end to end.
 
     Attributes
     ----------
-    images : ndarray of int64, shape (n_images,)
-    last : ndarray of int64, shape (n_images,)
-        Each image's last write, as an index into `writes`.
-    first : ndarray of int64, shape (n_images,)
-    writes : Events, shape (n_writes,)
+    first, last : ndarray of int64, shape (n_images,)
+        Each image's first and last write, as indices into `writes`.
     columns : dict of int to Versions
+        The versions of each written column, by column id.
     """
 
     images: I64
@@ -92,15 +84,10 @@ class Streak:
     columns: dict[int, Versions] = field(default_factory=dict)
 
     def seen(self, version: I64, columns: Callable[[int], Value], column_id: int) -> Value:
-        """Give a column of some versions.
+        """Return a column of some row versions.
 
-        Parameters
-        ----------
-        version : ndarray of int64, shape (n,)
-            An index into `writes`: what that write left; ``-1 - i``: image i before its first write.
-        columns : callable
-            Gives a column of all images as they were before.
-        column_id : int
+        A version ``v >= 0`` is the row after write v, and ``-1 - i`` is image i before its run. `columns`
+        returns a column of all images as it was before the runs.
         """
         owner = np.where(version < 0, -1 - version, np.searchsorted(self.last, version))
         value = columns(column_id).take(self.images[owner])
@@ -112,7 +99,7 @@ class Streak:
 
 
 def added(assignment: Assignment) -> tuple[Parameter, int] | None:
-    """Give what ``SET c = c ± constant`` adds and its sign, if that is the assignment and exact."""
+    """Return the parameter and its sign if an assignment is ``SET c = c ± ?`` in exact arithmetic."""
     term = assignment.term
     if not isinstance(term, Apply) or term.op not in ("+", "-") or len(term.args) != 2:
         return None
@@ -127,7 +114,7 @@ def added(assignment: Assignment) -> tuple[Parameter, int] | None:
 
 
 def is_simple(group: Group) -> bool:
-    """Say whether a group's writes only put constants in columns of living rows or add constants to them."""
+    """Whether a group's writes only assign or add constants to live rows, and return nothing."""
     shape = group.plan.shape
     if shape.kind in (Kind.READ, Kind.DELETE) or shape.returning:
         return False
@@ -135,25 +122,14 @@ def is_simple(group: Group) -> bool:
 
 
 def is_worth_coalescing(writes: Events) -> bool:
-    """Whether there are many writes or a long streak; otherwise a few rounds are cheaper."""
+    """Whether there are many writes or a long run; otherwise a few rounds are cheaper."""
     image = writes.image
     later = image[_LONG - 1 :]
     return len(image) >= _MANY or bool(np.count_nonzero(later == image[: len(later)]))
 
 
 class Streaks:
-    """Finds and does the streaks of one window of a replay.
-
-    Parameters
-    ----------
-    table : Table
-    images : Images
-    groups : sequence of Group
-    incoming : mapping of int to Incoming
-        By index of the group.
-    writer : Writer
-    evaluator : Evaluator
-    """
+    """Finds and applies the runs of one replay window. `n_left` counts the writes not yet coalesced."""
 
     def __init__(
         self,
@@ -171,18 +147,14 @@ class Streaks:
         self._writer = writer
         self._evaluator = evaluator
         self._is_simple = np.array([is_simple(group) for group in groups], np.bool_)
+        # Per image, the most writes to attempt in one run; it shrinks after a failure.
         self._reach: I64 = np.full(images.n_rows, _FAR)
         self.begin(NOTHING, with_key_groups=False)
 
     def begin(self, writes: Events, *, with_key_groups: bool) -> None:
-        """Take the window's writes, as far as they are known; the streaks of before are forgotten.
+        """Start over with the window's known writes, whose matches must hold as long as their rows are live.
 
-        Parameters
-        ----------
-        writes : Events
-            None of their matches can change while the rows live.
-        with_key_groups : bool
-            Whether that holds for rows too whose keys inserts or upserts name.
+        `with_targets` states that this is also true of the rows whose keys inserts or upserts name.
         """
         self._writes = writes
         good = self._is_simple[writes.group] & (writes.error == 0)
@@ -198,16 +170,16 @@ class Streaks:
         self.n_left = len(good)
 
     def find(self, active: I64, clock: I64, span: int, *, is_new: bool) -> Iterator[Streak]:
-        """Give the streaks that begin at some images' next write, if there are long ones; piece by piece.
+        """Yield, in chunks, the sufficiently long runs that begin at each active image's next write.
 
         Parameters
         ----------
         active, clock : ndarray of int64, shape (n,)
-            Images, ascending, and the time up to which each has been replayed.
+            The images, ascending, and the time up to which each has been replayed.
         span : int
-            Times are below it.
+            An exclusive upper bound on times.
         is_new : bool
-            Whether all images that have writes are active, and all writes come after their clocks.
+            Whether all images that have writes are active, and none of these writes has been applied.
         """
         writes = self._writes
         if len(writes.code) == 0:
@@ -230,7 +202,7 @@ class Streaks:
             yield streak
 
     def _pieces(self, images: I64, start: I64, stop: I64, shortest: int) -> Iterator[Streak]:
-        """Give the streaks of all images, which lie end to end."""
+        """Yield runs that lie end to end, in chunks of about `_CHUNK_WRITES` writes."""
         cuts = np.searchsorted(start, np.arange(_PIECE, int(stop[-1]), _PIECE))
         bounds = [0, *np.unique(cuts).tolist(), len(images)]
         for first, last in pairwise(bounds):
@@ -240,7 +212,7 @@ class Streaks:
                 yield streak
 
     def _make(self, images: I64, start: I64, stop: I64, shortest: int) -> Streak | None:
-        """Work out all versions, of each image up to the first write that may fail."""
+        """Compute all versions, ending each run before its first write that may fail."""
         while len(images):
             counts = stop - start
             are_together = int(counts.sum()) == int(stop[-1]) - int(start[0])
@@ -256,7 +228,7 @@ class Streaks:
                 return streak
             failed, at = np.unique(owner[wrong], return_index=True)
             length = wrong[at] - first[failed]
-            # That write is for the rounds. Looking far ahead would be in vain where most writes fail.
+            # Leave that write to the rounds, and shorten the lookahead in case most writes fail.
             self._break(places[wrong[at]])
             self._reach[images[failed]] = np.maximum(2 * length, _LONG)
             stop[failed] = start[failed] + length
@@ -265,12 +237,12 @@ class Streaks:
         return None
 
     def _break(self, places: I64) -> None:
-        """Let streaks end before some writes."""
+        """Exclude some writes from all runs."""
         self._good[places] = False
         self._ends = np.union1d(self._ends, places)
 
     def _fill(self, streak: Streak, owner: I64) -> Mask:
-        """Give the columns their versions; gives the writes that may fail."""
+        """Compute the versions of each written column; return which writes may fail."""
         events = streak.writes
         bad = np.zeros(len(events.code), np.bool_)
         puts: dict[int, _Puts] = {}
@@ -302,7 +274,7 @@ class Streaks:
         return bad
 
     def _bring(self, index: int, items: I64, at: I64 | slice, puts: dict[int, _Puts], n: int) -> None:
-        """Note what upserts put in rows that live; inserts put nothing."""
+        """Record the values that upserts assign to live rows; inserts assign nothing."""
         if self._groups[index].plan.shape.kind is Kind.INSERT:
             return
         for column, given in self._incoming[index].values.items():
@@ -312,7 +284,7 @@ class Streaks:
                 puts[column].put(at, given.take(items))
 
     def store(self, streak: Streak) -> None:
-        """Leave the images as after their last write, and count the writes."""
+        """Store each image's last version, and count the writes as applied or rejected."""
         for column, versions in streak.columns.items():
             touched = versions.touched[streak.last]
             value = versions.value.take(streak.last[touched])
@@ -330,7 +302,7 @@ class Streaks:
 
 
 class _Puts:
-    """What the writes of some streaks do to one column."""
+    """The assignments and increments that the writes of some runs make to one column."""
 
     def __init__(self, kind: DataType, n: int) -> None:
         self._kind = kind
@@ -341,7 +313,7 @@ class _Puts:
         self._is_added: Mask = np.zeros(n, np.bool_)
 
     def put(self, at: I64 | slice, value: Value) -> None:
-        """Note that some writes put a constant there."""
+        """Record that some writes assign a constant."""
         self._data[at] = value.data
         self._is_put[at] = True
         if value.valid is not None:
@@ -350,29 +322,23 @@ class _Puts:
             self._valid[at] = value.valid
 
     def add(self, at: I64 | slice, numbers: I64) -> None:
-        """Note that some writes add a constant."""
+        """Record that some writes add a constant."""
         if self._added is None:
             self._added = np.zeros(len(self._data), np.int64)
         self._added[at] = numbers
         self._is_added[at] = True
 
     def versions(self, base: Value, first: I64, owner: I64) -> tuple[Versions, Mask]:
-        """Give the column after each write, and where that may be wrong.
+        """Return the column's value after each write, and which writes may fail.
 
-        Parameters
-        ----------
-        base : Value, shape (n_streaks,)
-            Before the first write.
-        first : ndarray of int64, shape (n_streaks,)
-        owner : ndarray of int64, shape (n_writes,)
-            Which streak a write belongs to.
+        `base` is the value before each run, `first` each run's first write, and `owner` each write's run.
         """
         if self._is_put.all():
             known = Versions(Value(self._kind, self._data, self._valid, None, base.pool), self._is_put)
             return known, np.zeros(len(owner), np.bool_)
         if self._added is None or self._is_put.any():
             return self._mixed(base, first, owner)
-        # Nothing is put, as with a counter: every version is the one before and what is added.
+        # Only increments, as for a counter: the versions are prefix sums.
         if not self._fit_sums(base):
             return Versions(base, self._is_put), np.ones(len(owner), np.bool_)
         sums = np.cumsum(self._added)
@@ -386,7 +352,7 @@ class _Puts:
         return Versions(self._value(wide, base), touched), wrong
 
     def _mixed(self, base: Value, first: I64, owner: I64) -> tuple[Versions, Mask]:
-        """As `versions`, where some writes put a constant and others add to it or leave it alone."""
+        """Like `versions`, where some writes assign the column and others add to it or leave it unchanged."""
         put = _last(self._is_put)
         from_put = put >= first[owner]
         put = np.where(from_put, put, 0)
@@ -412,7 +378,7 @@ class _Puts:
         return Value(self._kind, wide.astype(PHYSICAL[self._kind]), None, None, base.pool)
 
     def _fit_sums(self, base: Value) -> bool:
-        """Say whether sums of everything stay within int64."""
+        """Whether no prefix sum can overflow int64."""
         numbers = (self._added, self._data, base.data)
         sizes = [np.abs(some.astype(np.float64)) for some in numbers if some is not None]
         return bool(sizes[0].sum() + 2 * max(sizes[1].max(), sizes[2].max()) < _SUM_MAX)
@@ -426,6 +392,6 @@ class _Puts:
 
 
 def _last(marks: Mask) -> I64:
-    """Give for each place the last mark up to it, or -1."""
+    """Return for each index the latest marked index up to and including it, or -1."""
     found: I64 = np.maximum.accumulate(np.where(marks, np.arange(len(marks)), -1))
     return found

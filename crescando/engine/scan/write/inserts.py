@@ -1,9 +1,8 @@
-"""The rows that a batch's inserts and upserts bring.
+"""Prepare the rows of a batch's inserts and upserts before the scan.
 
-Rules of the file: only rows of the engine's own arcs are kept (another owner
-has the others); rows that no state of the table could accept are rejected
-here, the rest wait for their place in the order. Equal keys get equal *slots*,
-which the replay turns into images.
+Rows outside the engine's key ranges are dropped, since other replicas store them. Rows that are invalid
+whatever the table holds are marked as errors. Each distinct key of the rest gets a *slot*; the scan finds the
+stored row with that key, if any, and the replay resolves conflicts on one row image per slot.
 """
 
 from __future__ import annotations
@@ -50,30 +49,29 @@ _FEW_STRINGS = 4
 """Up to this many strings are cheaper to look up one at a time."""
 
 _ROWS_ALONE = 512
-"""Operations of so many rows, on average, have their texts looked up one by one: joining would copy them."""
+"""From this many rows per operation on average, strings are interned per operation, which avoids a copy."""
 
 
 @dataclass(slots=True)
 class Incoming:
-    """Rows of one group of inserts or upserts.
+    """The rows of one group of inserts or upserts, as parallel arrays.
 
     Attributes
     ----------
-    group : Group
-    operation : ndarray of int64, shape (n,)
-        Local number of the operation that brings the row; ascending.
+    operation : ndarray of int64
+        The local index of each row's operation, ascending.
     values : dict of int to Value
-        The given columns, strings in the table's pools, and the hidden key.
-    position : ndarray of uint64
-    arc : ndarray of int64
+        By column id, the supplied columns and any hidden key. Strings use the table's dictionaries.
+    position, range_index : ndarray
+        Each row's ring position and key range index.
     error : ndarray of uint8
-        The cause for rows that cannot be accepted, else 0.
+        The cause if the row is invalid, else 0.
     missing_not_null : bool
-        Whether a column that is not nullable is not given, so that no row can be born.
+        Whether a NOT NULL column is omitted, so that no new row can be created.
     slot : ndarray of int64
-        Key group of each acceptable row; filled in by `KeySlots`.
+        The key slot of each valid row; filled in by `KeySlots`.
     reserved : ndarray of bool, or None
-        Whose keys loads have reserved, so that they cannot be born; None if no acceptable row's is.
+        The rows that cannot be created because a sealed load reserves their key; None if there are none.
     """
 
     group: Group
@@ -88,7 +86,7 @@ class Incoming:
 
 
 def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
-    """Gather the rows of a group and check what can be checked without the table."""
+    """Gather, encode and validate a group's rows, without consulting the stored rows."""
     shape, schema = group.plan.shape, table.schema
     rows: list[Any] = group.members.rows()
     lengths = [1 if type(columns) is Row else len(columns[0]) for columns in rows]
@@ -117,7 +115,7 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
         for place, column in enumerate(shape.columns)
     }
     for key_id in table.key_ids if schema.primary_key else ():
-        # Rows of one key may come as 0.0 and -0.0: which one was first must not show.
+        # 0.0 and -0.0 are the same key, so the stored key must not depend on which came first.
         values[key_id] = one_zero(values[key_id])
     operation = operation[owned]
     if ordinal is not None:
@@ -132,7 +130,7 @@ def arrive(group: Group, table: Table, arcs: Sequence[KeyRange]) -> Incoming:
 
 
 def _from_scalars(items: Sequence[Any], rows: I64 | slice, kind: DataType, pool: Pool | None) -> Value:
-    """Return one column of the one-row operations that are kept."""
+    """Return one column of the selected single-row operations."""
     if not isinstance(rows, slice):
         items = [items[row] for row in rows.tolist()]
     valid = np.array([item is not None for item in items]) if None in items else None
@@ -148,7 +146,7 @@ def _from_scalars(items: Sequence[Any], rows: I64 | slice, kind: DataType, pool:
 
 
 def _gather(columns: list[Column], rows: I64 | slice, pool: Pool | None) -> Value:
-    """Give the rows that are kept of several operations."""
+    """Return one column of the selected rows of several operations."""
     lengths = list(map(len, columns))
     if pool is None or isinstance(rows, np.ndarray) or sum(lengths) < _ROWS_ALONE * len(columns):
         return own(Column.join(columns), rows, pool)
@@ -157,14 +155,14 @@ def _gather(columns: list[Column], rows: I64 | slice, pool: Pool | None) -> Valu
     values = [own(first, rows, pool)]
     n_fresh, n_left = len(pool) - before, sum(lengths) - len(first)
     if 4 * n_fresh > len(first):
-        # Most texts are new, and so will those of the other operations be.
+        # Many strings are new, so reserve space for the other operations at the same rate.
         pool.expect(n_fresh * n_left // len(first))
     values += [own(column, rows, pool) for column in others]
     return concatenate(values, lengths)
 
 
 def own(column: Column, rows: I64 | slice, pool: Pool | None) -> Value:
-    """Give the rows that are kept; only their texts enter the table's pool."""
+    """Convert the selected rows of an input column, adding only their strings to the table's dictionary."""
     values = column.values[rows]
     valid = None if column.valid is None else column.valid[rows]
     if pool is None:
@@ -192,7 +190,7 @@ def own(column: Column, rows: I64 | slice, pool: Pool | None) -> Value:
 
 
 def row_errors(table: Table, values: dict[int, Value], n_rows: int, missing: bool = False) -> Errors:
-    """Give the cause of each row that no state of the table could accept, else 0."""
+    """Return each row's constraint violation, or 0. `missing` means that a NOT NULL column is omitted."""
     error: Errors | None = None
     for column in table.schema.columns:
         value = values.get(column.id)
@@ -212,14 +210,10 @@ def row_errors(table: Table, values: dict[int, Value], n_rows: int, missing: boo
 
 
 class KeySlots:
-    """The distinct keys that a batch's inserts and upserts name.
+    """The distinct keys of a batch's valid inserted and upserted rows.
 
-    Parameters
-    ----------
-    table : Table
-    incoming : sequence of Incoming
-        Their `slot` is filled in: equal keys, equal slots; without a primary key
-        every row has a slot of its own.
+    The constructor fills in `InsertRows.slot` and `InsertRows.reserved`. Rows with equal keys share a slot;
+    without a primary key, every row has its own.
     """
 
     def __init__(self, table: Table, incoming: Sequence[Incoming]) -> None:
@@ -246,7 +240,7 @@ class KeySlots:
         positions = self.position if self._by_position else None
         self._index: KeyIndex | Located = Located({})
         self.n_looks = 0
-        """How many times `find` looks at each row."""
+        """The index probes that `find` makes per stored row."""
         self.any_reserved = False
         if not self._unique:
             return
@@ -268,7 +262,7 @@ class KeySlots:
                 rows.reserved = (rows.error == 0) & reserved[rows.slot]
 
     def _number(self) -> tuple[I64, I64]:
-        """Give the first row of each distinct key, and each row's key number."""
+        """Return the first row of each distinct key, and each row's slot."""
         n_rows = len(self.arc)
         if not self._unique or n_rows < 2:
             return np.arange(n_rows), np.arange(n_rows)
@@ -285,30 +279,24 @@ class KeySlots:
             fresh[1:] |= ordered[1:] != ordered[:-1]
         number = np.empty(n_rows, np.int64)
         number[order] = np.cumsum(fresh) - 1
-        # The sort is stable, so that the first row of a run is the first to come.
+        # The sort is stable, so each run of equal keys starts with its earliest row.
         return order[fresh], number
 
     @property
     def n_rows(self) -> int:
-        """How many acceptable rows there are; as many as slots if no key comes twice."""
+        """The number of valid rows, which equals `n_slots` if no key is repeated."""
         return self._n_rows
 
     def find(self, block: Block) -> tuple[I64, I64]:
-        """Give the rows of a block that have one of the keys, and the key's slot."""
+        """Return the rows of a block that have one of the keys, and their slots."""
         return self._index.find(block)
 
 
 class KeyIndex:
-    """Keys of a table, to be met by its rows.
+    """An index of distinct primary keys, which is probed with stored rows.
 
-    Parameters
-    ----------
-    key_ids : sequence of int
-    keys : sequence of Value, each of shape (n,)
-        Texts in the table's pools; no key comes twice.
-    positions : ndarray of uint64, optional
-        Positions from a partitioner plug-in, which must match too. If it put one key in two arcs,
-        the outcome would otherwise depend on which arcs a replica holds.
+    String keys must use the table's dictionaries. `positions`, from a partitioner plug-in, must match too: if
+    it put one key in two key ranges, the outcome would otherwise depend on which of them a replica holds.
     """
 
     def __init__(self, key_ids: Sequence[int], keys: Sequence[Value], positions: U64 | None = None) -> None:
@@ -320,7 +308,7 @@ class KeyIndex:
         self._index = PointIndex(fingerprint(self._words), np.arange(self._n_keys))
 
     def find(self, block: Block) -> tuple[I64, I64]:
-        """Give the living rows of a block that have one of the keys, and which; no row comes twice."""
+        """Return the live rows of a block that have one of the keys, each once, and their key indices."""
         if self._n_keys == 0:
             return _NOTHING, _NOTHING
         words = [key_words(block.column(key)) for key in self._key_ids]
@@ -343,11 +331,11 @@ class KeyIndex:
 _NOTHING: I64 = np.zeros(0, np.int64)
 
 _SPREAD = 8
-"""Among so many times as many numbers as there are keys it is looked up, and not sorted, which come twice."""
+"""Keys that span at most this multiple of their count are checked for duplicates without sorting."""
 
 
 def _surely_differ(words: I64) -> bool:
-    """Say whether whole numbers are close together and none comes twice."""
+    """Whether integers are dense and distinct. Sparse ones are not checked, and give False."""
     if len(words) == 0:
         return True
     low = int(words.min())
@@ -360,14 +348,14 @@ def _surely_differ(words: I64) -> bool:
 
 
 def key_words(key: Value) -> I64:
-    """Give integers that are equal where key values are; strings are codes of one pool."""
+    """Return integers that are equal exactly where the keys are; strings must share a dictionary."""
     if key.type.is_textual:
         return key.data.astype(np.int64)
     return order_keys(key.data)
 
 
 def fingerprint(words: list[Any]) -> I64:
-    """Give one integer per key; unequal keys may share it unless the key is one column."""
+    """Return one integer per key. Different keys can collide only if they have several columns."""
     if len(words) == 1:
         single: I64 = words[0]
         return single

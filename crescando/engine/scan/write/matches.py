@@ -1,13 +1,10 @@
-"""Events of a replay: which operation meets which row image, and when.
+"""The input of the replay: which operations match which row images.
 
-Rules of the file: events are parallel arrays, ordered by image and then by
-time, so that an image's next event, or all up to a time, are found by binary
-search on one number.
+`DirtyMatches` saves the scan's matches on dirty rows, so that the replay need not evaluate those predicates
+again. It keeps pairs up to a memory limit; for a group that exceeds it, only the counts remain.
 
-What a scan has matched on rows that are replayed, so that nobody looks it up again.
-
-Rules of the file: pairs are kept while there is room for them, group by group;
-of a group that has too many only how many each operation has is known.
+`RowEvents` holds matches sorted by image and then by time (see `replay`), so that one binary search finds an
+image's next event.
 """
 
 from __future__ import annotations
@@ -23,23 +20,22 @@ from crescando.engine.scan.match.group import Group
 from crescando.engine.scan.match.matcher import Matched
 
 Part = tuple[I64, I64, int, I64, Errors | None]
-"""Events of one group: images, times, the group, items, causes."""
+"""The unsorted events of one group: images, times, the group's index, items and error causes."""
 
 
 @dataclass(frozen=True, slots=True)
 class Events:
-    """Pairs of image and time, ascending by both, with what happens there.
+    """Matches of operations with row images, as parallel arrays sorted by image and time.
 
     Attributes
     ----------
-    image, time : ndarray of int64, shape (n,)
     group, item : ndarray of int64
-        The group, and the local operation in it (or, for inserts and upserts,
-        the index of the incoming row).
+        The group's index, and the operation's local index or, for inserts and upserts, the row's index in
+        `InsertRows`.
     error : ndarray of uint8
-        Cause, if the predicate is an ERROR on the image.
+        The cause if the predicate is an ERROR on the image, else 0.
     code : ndarray of int64
-        ``image * span + time``: one number that sorts as the pair does.
+        ``image * span + time``, the sort key.
     """
 
     image: I64
@@ -50,7 +46,7 @@ class Events:
     code: I64
 
     def pick(self, places: I64 | slice) -> Events:
-        """Give some of the events."""
+        """Return a subset of the events."""
         return Events(
             self.image[places],
             self.time[places],
@@ -66,7 +62,7 @@ NOTHING = Events(_NONE, _NONE, _NONE, _NONE, np.zeros(0, np.uint8), _NONE)
 
 
 def join_events(parts: Sequence[Part], span: int) -> Events:
-    """Put events (image, time, group, item, errors) of many groups into one order."""
+    """Combine the events of several groups and sort them; `span` exceeds every time."""
     if not parts:
         return NOTHING
     images, times, groups, items, causes = zip(*parts, strict=True)
@@ -79,12 +75,12 @@ def join_events(parts: Sequence[Part], span: int) -> Events:
     code = image * span + time
     events = Events(image, time, group, item, error, code)
     if not np.count_nonzero(code[1:] < code[:-1]):
-        return events  # One broad operation: its rows come in order.
+        return events  # Already sorted, as the rows of one operation are.
     return events.pick(code.argsort(kind="stable"))
 
 
 def merge(left: Events, right: Events) -> Events:
-    """Merge two ordered lists of events."""
+    """Merge two sorted lists of events."""
     if len(left.code) == 0 or len(right.code) == 0:
         return right if len(left.code) == 0 else left
     both = chain(left, right)
@@ -92,7 +88,7 @@ def merge(left: Events, right: Events) -> Events:
 
 
 def chain(left: Events, right: Events) -> Events:
-    """Put two lists of events end to end."""
+    """Concatenate two lists of events without sorting."""
     return Events(
         np.concatenate((left.image, right.image)),
         np.concatenate((left.time, right.time)),
@@ -104,27 +100,21 @@ def chain(left: Events, right: Events) -> Events:
 
 
 def by_group(groups: I64) -> Iterator[tuple[int, I64 | slice]]:
-    """Give each distinct group and where it occurs."""
+    """Yield each distinct group index with the positions at which it occurs."""
     distinct = np.bincount(groups).nonzero()[0].tolist()
     for group in distinct:
         yield group, slice(None) if len(distinct) == 1 else (groups == group).nonzero()[0]
 
 
 PAIRS_KEPT = 1 << 20
-"""Pairs that are kept of one part of a pass, about 20 MB; those of broad writes are looked up again,
-window by window."""
+"""The most pairs that one scan task keeps, about 20 MB. The replay finds the rest again, window by window."""
 
 
 class Found:
-    """The matches of one batch's groups on the rows that its writes may change.
+    """One scan task's matches on dirty rows, at their stored values.
 
-    Parameters
-    ----------
-    groups : sequence of Group
-    n_operations : int
-        Of the batch.
-    uncertain : iterable of int
-        Groups of which no pairs need be kept, since the batch may change what they test.
+    Per block, call `add_write`, then `set_rows`, then `add_read`. The `uncertain` groups test columns that
+    the batch may update, so their matches are only counted.
     """
 
     def __init__(self, groups: Sequence[Group], n_operations: int, uncertain: Iterable[int]) -> None:
@@ -138,28 +128,28 @@ class Found:
         self._lost = set(uncertain)
 
     def fresh(self) -> Found:
-        """Give one of the same groups in which nothing is found yet."""
+        """Return an empty instance for another scan task."""
         return Found(self._groups, len(self._counts), self._lost)
 
     def add(self, index: int, found: Matched) -> None:
-        """Add what a write matches in the present block, all of which is replayed."""
+        """Add a group of writes' matches in the current block, whose rows have no image numbers yet."""
         if self._keeps(index, found.operations):
             self._pending.append((index, found))
 
     def place(self, rows: I64, first: int) -> None:
-        """Learn which rows of the present block are replayed, ascending, and the first one's image."""
+        """Set the current block's dirty rows, in ascending order, and the image number of the first."""
         self._rows, self._first = rows, first
         for index, found in self._pending:
             self._put(index, found)
         self._pending.clear()
 
     def add_read(self, index: int, found: Matched) -> None:
-        """Add what a read matches among the rows that are replayed."""
+        """Add a group of reads' matches on the current block's dirty rows."""
         if len(found.rows) and self._keeps(index, found.operations):
             self._put(index, found)
 
     def _keeps(self, index: int, operations: I64) -> bool:
-        """Say whether there is room for matches of a group; those without are counted."""
+        """Reserve room for a group's matches; if there is none, only count them and return False."""
         if index not in self._lost and len(operations) <= self._n_left:
             self._n_left -= len(operations)
             return True
@@ -172,7 +162,7 @@ class Found:
         self._pieces.setdefault(index, []).append((images, found.operations, found.errors))
 
     def join(self, others: Found, first: int) -> None:
-        """Add what was found elsewhere, on images that are numbered from `first` here."""
+        """Merge the matches of another scan task, whose images are numbered from `first` here."""
         self._counts += others._counts
         self._lost |= others._lost
         for index, pieces in others._pieces.items():
@@ -180,7 +170,7 @@ class Found:
             self._pieces.setdefault(index, []).extend(moved)
 
     def counts(self) -> I64:
-        """Give how many matches each operation has, by its place in the batch; ends the finding."""
+        """Return the number of matches by batch index. Call once, after the scan."""
         for index, pieces in self._pieces.items():
             self._count(index, np.concatenate([operations for _, operations, _ in pieces]))
         return self._counts
@@ -190,11 +180,11 @@ class Found:
         self._counts[order] += np.bincount(operations, minlength=len(order))
 
     def has(self, index: int) -> bool:
-        """Say whether all matches of a group are kept."""
+        """Whether all matches of a group were kept."""
         return index not in self._lost
 
     def parts(self, index: int, width: int) -> list[Part]:
-        """Give a group's matches as events; `width` is how many times an operation has."""
+        """Return a group's matches as events; `width` is the number of time steps per operation."""
         order = self._groups[index].order
         return [
             (images, order[operations] * width, index, operations, errors)

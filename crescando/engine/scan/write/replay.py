@@ -1,15 +1,17 @@
-"""The order rule: replay a batch on the rows it changes, each row in its own order.
+"""Replay a batch on its row images after the scan, with the result of executing it in log order.
 
-Rules of the file: an operation's effect on a row depends only on that row's own
-history, so only the order of operations *on one row* matters. Rows that no
-write matches at their stored values never change and are not here. The others
-advance in *rounds*: each round every image meets the next write that matches
-it, the reads between its last write and that one see the present state, and
-the write is applied, vectorised over images. Matches of predicates that no
-write of the batch can change are those of the scan; the others are looked up anew
-for the images that changed. Writes whose result is known without going through
-the ones before need no rounds (see `engine.scan.write.coalescing`). The result equals one
-operation at a time, always.
+An operation's effect on a row depends only on that row's history, so only the order of the operations *on
+each row* matters. The *time* of a match is ``batch index * width + occurrence``, where the occurrence orders
+rows of one insert that have the same key. Each image has a *clock*: the time up to which it has been
+replayed.
+
+Images advance together in vectorised *rounds*. In a round, each image finds its next matching write, the
+reads before that write see its current values, and the write is applied. `coalescing` applies runs of simple
+writes without rounds. To bound memory, the batch is replayed in *windows* of consecutive operations.
+
+*Static* matches hold as long as the row is live, because no update assigns a column that their predicate
+tests; they are reused from the scan. *Dynamic* matches, which include all matches on rows that an insert or
+upsert names, are evaluated again after any round that may have changed them.
 """
 
 from __future__ import annotations
@@ -44,32 +46,33 @@ from crescando.engine.statement.shape import Kind
 from crescando.engine.storage.table import Table
 
 WINDOW_PAIRS = 1 << 18
-"""Operations are replayed in windows of about so many pairs: broad writes stay in memory."""
+"""The target number of matches per window, which bounds the memory of unselective writes."""
 
 WINDOW_OPERATIONS = 2_048
-"""Operations per window where matches must be looked up again: a hot row's
-look-up finds all that follow, so that its cost grows with the square."""
+"""The most operations per window if there are dynamic matches. Each write of a hot row rematches it with all
+later operations of the window, so the cost is quadratic.
+"""
 
 PAIRS_MAX = 1 << 22
-"""More pairs than this at once are not held: the window is replayed in halves."""
+"""A window with more matches than this is replayed in halves."""
 
 Rematch = Callable[[Images, I64, list[int], int, int], Iterable[tuple[int, Matched]]]
-"""Matches some images with some groups, at least with their operations from a start to before a stop."""
+"""(images, rows, groups, start, stop): yields matches by group, at least for batch indices ``start:stop``."""
 
 _NEVER = np.iinfo(np.int64).max
 
 
 def updated_columns(groups: Sequence[Group]) -> frozenset[int]:
-    """Give the columns that updates and deletes of a batch change, or may."""
+    """Return the columns that a batch's updates assign."""
     return frozenset[int]().union(*(group.plan.assigned for group in groups if not group.plan.gives_rows))
 
 
 class TooManyPairs(Exception):  # noqa: N818  # A signal to halve a window, not a fault.
-    """A window has more matches than are held at once; nothing was changed."""
+    """A window exceeds `PAIRS_MAX` matches; the lookup that raised this changed nothing."""
 
 
 class _Window(NamedTuple):
-    """Consecutive operations of a batch, and the groups with predicates that have some of them."""
+    """The operations at batch indices ``start:stop``, and their groups, excluding inserts and upserts."""
 
     start: int
     stop: int
@@ -77,24 +80,16 @@ class _Window(NamedTuple):
 
 
 class Replay:
-    """Executes one batch on its images.
+    """Executes one batch on its row images.
 
     Parameters
     ----------
-    table : Table
-    images : Images
-    groups : sequence of Group
-        All groups of the batch.
-    incoming : dict of int to Incoming
-        By index of the group, slots assigned.
+    inserts : dict of int to InsertRows
+        By group index, with key slots assigned.
     slot_images : ndarray of int64
-        Image of each slot.
-    rematch : Rematch
-    found : Found
-        What the scan has matched.
-    readers : Readers
-    writer : Writer
-    evaluator : Evaluator
+        The image of each key slot.
+    matches : DirtyMatches
+        The scan's matches on the stored values.
     """
 
     def __init__(
@@ -123,6 +118,7 @@ class Replay:
         self._arrivals = self._arrange(slot_images)
         updated = updated_columns(groups)
         self._is_dynamic = [bool(group.plan.tested & updated) for group in groups]
+        # Upserts change columns too, but only in the rows that they name, which are always rematched.
         brought = frozenset[int]().union(
             *(group.plan.assigned for group in groups if group.plan.shape.kind is Kind.UPSERT)
         )
@@ -136,7 +132,7 @@ class Replay:
         self._standing = self._stand()
 
     def _stand(self) -> tuple[Events, Events]:
-        """Give the writes and the reads that the scan has found and that stay as long as a row lives."""
+        """Return the static matches that the scan kept, as (writes, reads)."""
         kinds: tuple[list[Part], list[Part]] = [], []
         for index in self._matching:
             if not self._is_dynamic[index] and self._found.has(index):
@@ -148,10 +144,9 @@ class Replay:
         return events[0], events[1]
 
     def _arrange(self, slot_images: I64) -> Events:
-        """Order the incoming rows by image and time.
+        """Return the valid inserted and upserted rows as events, and set the time scale.
 
-        A time is ``operation * width + occurrence``: rows of one statement with
-        equal keys follow one another.
+        `_width` is the number of time steps per operation, and `_span` that of the whole batch.
         """
         parts: list[Part] = []
         occurrences = {index: _occurrences(rows) for index, rows in self._incoming.items()}
@@ -165,14 +160,7 @@ class Replay:
         return join_events(parts, self._span)
 
     def run(self, pairs_per_operation: I64) -> None:
-        """Replay everything.
-
-        Parameters
-        ----------
-        pairs_per_operation : ndarray of int64, shape (n_operations,)
-            Matches of each operation on dirty rows at their stored values; an
-            estimate for cutting the batch into windows.
-        """
+        """Replay the batch. The scan's match counts by batch index are used to size the windows."""
         for start, stop in self._windows(pairs_per_operation):
             active = np.arange(self._images.n_rows)
             self._advance(start, stop, active, np.full(len(active), start * self._width - 1))
@@ -192,15 +180,7 @@ class Replay:
             start = stop
 
     def _advance(self, start: int, stop: int, active: I64, clock: I64) -> None:
-        """Replay the operations from `start` to before `stop` on some images.
-
-        Parameters
-        ----------
-        start, stop : int
-            Places in the batch.
-        active, clock : ndarray of int64, shape (n,)
-            Images, and the time up to which each has been replayed.
-        """
+        """Replay the operations at batch indices ``start:stop`` on the `active` images, from their clocks."""
         window = self._window(start, stop)
         try:
             static, dynamic = self._look_up_all(window, active, clock)
@@ -210,7 +190,7 @@ class Replay:
         within = (self._arrivals.time >= start * self._width) & (self._arrivals.time < stop * self._width)
         static_writes = merge(static[0], self._arrivals.pick(within.nonzero()[0]))
         static_reads = static[1]
-        # As long as no row is born or dies, what has been found stays valid.
+        # If no write assigns a tested column, matches stay valid until a row is inserted or deleted.
         is_steady = not any(self._is_moving[index] for index in window.groups)
         streaks, reads = None, static_reads
         writes = merge(static_writes, dynamic[0])
@@ -222,6 +202,7 @@ class Replay:
             streaks.begin(writes, with_key_groups=is_steady)
             reads = merge(static_reads, dynamic[1])
         is_new = len(active) == self._images.n_rows and bool((clock < start * self._width).all())
+        # One round per iteration. `static` and `dynamic` are pairs (writes, reads).
         while len(active):
             if streaks is not None:
                 clock = self._run_ahead(streaks, active, clock, reads, is_new=is_new)
@@ -237,11 +218,12 @@ class Replay:
             self._apply(write.pick(movers) if len(movers) < len(active) else write)
             active, clock, lived = active[movers], due[movers], lived[movers]
             is_same = is_steady and bool((self._images.alive[active] == lived).all())
+            # A deleted row needs no further rounds, unless an insert or upsert may recreate it.
             lasting = self._images.alive[active] | self._images.is_key_group[active]
             active, clock = active[lasting], clock[lasting]
             start = int(clock.min(initial=_NEVER - 1) + 1) // self._width
             if start >= stop:
-                break  # No image is left, or no operation for those that are.
+                break  # No image remains, or no operation remains for them.
             if is_same:
                 continue
             try:
@@ -256,7 +238,7 @@ class Replay:
             self._answer()
 
     def _halve(self, start: int, stop: int, active: I64, clock: I64) -> None:
-        """Replay a window that has too many matches in two halves, one after the other."""
+        """Replay a window that has too many matches as two consecutive halves."""
         middle = (start + stop) // 2
         self._advance(start, middle, active, clock)
         self._advance(middle, stop, active, np.maximum(clock, middle * self._width - 1))
@@ -273,7 +255,7 @@ class Replay:
     def _look_up_all(
         self, window: _Window, active: I64, clock: I64
     ) -> tuple[tuple[Events, Events], tuple[Events, Events]]:
-        """Match living images; split into what stays valid and what must be looked up again."""
+        """Return a window's static and dynamic matches on live images, each as (writes, reads)."""
         alive = self._images.alive
         standing = [self._within(events, window.start, window.stop) for events in self._standing]
         unknown = [i for i in window.groups if not self._is_dynamic[i] and not self._found.has(i)]
@@ -284,7 +266,7 @@ class Replay:
         return (standing[0], standing[1]), self._look_up_again(window, active, clock)
 
     def _within(self, events: Events, start: int, stop: int) -> Events:
-        """Give the events of a window on images that live."""
+        """Return the events of a window whose images are live."""
         alive = self._images.alive[: self._images.n_stored]
         if self._is_whole(start, stop) and alive.all():
             return events
@@ -292,7 +274,7 @@ class Replay:
         return events.pick((inside & self._images.alive[events.image]).nonzero()[0])
 
     def _look_up_again(self, window: _Window, active: I64, clock: I64) -> tuple[Events, Events]:
-        """Match images that may have changed with the operations that follow."""
+        """Return the dynamic (writes, reads) that match the active images now, after their clocks."""
         passing = [index for index in window.groups if self._is_dynamic[index]]
         if not (passing or self._incoming):
             return NOTHING, NOTHING
@@ -307,12 +289,12 @@ class Replay:
         return writes, reads
 
     def _find(self, window: _Window, wanted: Iterable[tuple[list[int], I64]]) -> tuple[Events, Events]:
-        """Match groups with images; gives the writes and the reads.
+        """Match each (group indices, images) request within a window; return (writes, reads).
 
         Raises
         ------
         TooManyPairs
-            If a window of several operations has more than `PAIRS_MAX`.
+            If a window of several operations has more than `PAIRS_MAX` matches.
         """
         n_pairs = 0
         writes: list[Part] = []
@@ -334,7 +316,7 @@ class Replay:
         return join_events(writes, self._span), join_events(reads, self._span)
 
     def _next_writes(self, active: I64, clock: I64, static: Events, dynamic: Events) -> tuple[Events, I64]:
-        """Give the next write of each active image, and its time (`_NEVER` if there is none)."""
+        """Return the next write of each active image, and its time (`_NEVER` if there is none)."""
         at_static, due_static = self._following(active, clock, static)
         if len(dynamic.code) == 0:
             return static.pick(at_static) if len(static.code) else static, due_static
@@ -347,7 +329,7 @@ class Replay:
         return both.pick(places), np.minimum(due_static, due_dynamic)
 
     def _following(self, active: I64, clock: I64, events: Events) -> tuple[I64, I64]:
-        """Give for each image the place of its first event after its clock, and the event's time."""
+        """Return the index and time of each active image's first event after its clock."""
         if len(events.code) == 0:
             return np.zeros(len(active), np.int64), np.full(len(active), _NEVER)
         place = events.code.searchsorted(active * self._span + clock, side="right")
@@ -357,7 +339,7 @@ class Replay:
         return place, np.where(found, time, _NEVER)
 
     def _show(self, active: I64, clock: I64, due: I64, static: Events, dynamic: Events) -> None:
-        """Let the reads between each image's clock and its next write see its present state."""
+        """Execute the reads between each image's clock and its next write, on a copy of its values."""
         if len(static.code) == 0 and len(dynamic.code) == 0:
             return
         shown = []
@@ -378,7 +360,7 @@ class Replay:
         self._see(events, copies + self._snapshots.take(images))
 
     def _run_ahead(self, streaks: Streaks, active: I64, clock: I64, reads: Events, *, is_new: bool) -> I64:
-        """Do the writes that can be done at once; gives the time up to which each image has come."""
+        """Apply the runs of writes that can be coalesced, and return the new clocks."""
         after = clock.copy()
         for streak in streaks.find(active, clock, self._span, is_new=is_new):
             at = streak.images
@@ -391,7 +373,7 @@ class Replay:
         return after
 
     def _see_versions(self, streak: Streak, clock: I64, after: I64, reads: Events) -> None:
-        """Let the reads between each image's clock and the last write of its streak see what they are to."""
+        """Execute the reads that fall within runs, each on the version left by the write before it."""
         begin = streak.images * self._span
         starts = reads.code.searchsorted(begin + clock, side="right")
         counts = reads.code.searchsorted(begin + after, side="left") - starts
@@ -408,7 +390,7 @@ class Replay:
         self._see(events, copies + first)
 
     def _see(self, events: Events, copies: I64) -> None:
-        """Note that reads see some row versions."""
+        """Buffer read events, with the index in `_versions` of the row version that each sees."""
         self._n_seen += len(copies)
         for index, places in by_group(events.group):
             piece = copies[places], events.item[places], events.error[places]
@@ -431,7 +413,7 @@ class Replay:
                 self._writer.apply(group, images, items)
 
     def _answer(self) -> None:
-        """Hand what reads saw since the last time to their readers."""
+        """Pass the buffered reads to their collectors, and release the row versions."""
         for index, pieces in self._seen.items():
             copies, operations, errors = (np.concatenate(column) for column in zip(*pieces, strict=True))
             self._readers.add(index, self._snapshots, copies, operations, errors)
@@ -441,7 +423,7 @@ class Replay:
 
 
 def _occurrences(rows: Incoming) -> I64:
-    """Number the acceptable rows of one operation and one key from 0, in their order."""
+    """Number the valid rows that share an operation and a key, from 0 in input order."""
     places = (rows.error == 0).nonzero()[0]
     operation, slot = rows.operation[places], rows.slot[places]
     if not np.count_nonzero(operation[1:] == operation[:-1]):

@@ -1,9 +1,8 @@
-"""Row images: the rows that a batch may change, gathered in one small table.
+"""The write set of a cycle: working copies, called *row images*, of the rows that its batch may change.
 
-Rules of the file: an image is one *key group*: all rows, stored or born, that a
-unique key has during a batch, of which at most one lives at a time. Stored
-rows are not touched until the cycle ends and `write_back` puts the images'
-last state in their place.
+There is one image per dirty stored row, and one per inserted key that no stored row has. An image stands for
+its key throughout the batch: its row may be deleted and inserted again, but at most one is live at a time.
+`replay` changes only images; `RowImages.write_back` stores their final state at the end of the cycle.
 """
 
 from __future__ import annotations
@@ -26,14 +25,14 @@ U64 = NDArray[np.uint64]
 
 
 class Origins:
-    """Where the images of stored rows come from, as a scan finds them."""
+    """The locations of the dirty rows in scan order, which is the order of their images."""
 
     def __init__(self) -> None:
         self.pieces: list[tuple[Segment, I64]] = []
         self.n_rows = 0
 
     def add(self, block: Block, rows: I64) -> int:
-        """Add rows of a block; gives the number of the first one's image."""
+        """Add rows of a block; return the image number of the first."""
         first = self.n_rows
         if len(rows):
             self.pieces.append((block.segment, rows + block.start))
@@ -41,14 +40,14 @@ class Origins:
         return first
 
     def join(self, others: Origins) -> int:
-        """Add rows that were found elsewhere; gives the number of the first one's image."""
+        """Append the rows of another scan task; return the image number of the first."""
         first = self.n_rows
         self.pieces.extend(others.pieces)
         self.n_rows += others.n_rows
         return first
 
     def merged(self) -> list[tuple[slice, Segment, I64]]:
-        """Give the rows segment by segment, with the images they have."""
+        """Return (image numbers, segment, rows) for each run of rows in one segment."""
         found: list[tuple[slice, Segment, I64]] = []
         start = 0
         for segment, pieces in groupby(self.pieces, itemgetter(0)):
@@ -59,21 +58,18 @@ class Origins:
 
 
 class Images:
-    """The images of a batch, as a source of columns (see `engine.expressions.frame`).
+    """The row images of a batch, as a source of columns (see `engine.expressions.frame`).
 
-    Parameters
-    ----------
-    table : Table
-    origins : Origins
-        Stored rows; their images come first.
-    n_void : int
-        Images of keys that no stored row has; nothing lives there yet.
+    The images of the dirty stored rows come first, followed by `n_new` initially empty ones for new keys.
 
     Attributes
     ----------
-    alive, is_key_group : ndarray of bool, shape (n_rows,)
-        Whether a row lives in the image; whether an insert or upsert of the batch names its key.
-    arc : ndarray of int64
+    alive : ndarray of bool, shape (n_rows,)
+        Whether the image currently holds a row.
+    is_insert_target : ndarray of bool, shape (n_rows,)
+        Whether an insert or upsert of the batch names its key.
+    range_index : ndarray of int64, shape (n_rows,)
+        The index of its key range.
     """
 
     def __init__(self, table: Table, origins: Origins, n_void: int) -> None:
@@ -97,7 +93,7 @@ class Images:
 
     @property
     def position(self) -> U64:
-        """Ring positions; shape (n_rows,)."""
+        """The ring position of each image, fetched on first use."""
         if self._position is None:
             self._position = np.zeros(self.n_rows, np.uint64)
             for here, segment, rows in self._pieces:
@@ -128,20 +124,20 @@ class Images:
         return self._array(column_id, with_stored=with_stored)
 
     def _mask(self, column_id: int) -> Mask:
-        """Give where a column is not NULL, to be changed."""
+        """Return a column's writable validity mask, creating it if needed."""
         mask = self._valid.get(column_id)
         if mask is None:
             mask = self._valid[column_id] = np.ones(self.n_rows, np.bool_)
         return mask
 
     def column(self, column_id: int, *, with_stored: bool = True) -> Value:
-        """Give the present values of a column; shape (n_rows,)."""
+        """Return the current values of a column."""
         data = self._array(column_id, with_stored=with_stored)
         pool = self._table.pools.get(column_id)
         return Value(self._table.types[column_id], data, self._valid.get(column_id), None, pool)
 
     def store(self, column_id: int, images: I64, value: Value) -> None:
-        """Write values (of the column's own type and pool) into ascending images."""
+        """Write values, already in the column's type and dictionary, into ascending images."""
         self._target(column_id, images)[images] = value.data
         if column_id not in self._valid and (value.valid is None or value.valid.all()):
             return
@@ -153,7 +149,7 @@ class Images:
         self._mask(column_id)[images] = False
 
     def write_back(self) -> None:
-        """Put the last state of every changed image in its place in the table."""
+        """Apply the final state of the images to the table: updates, then deletes, then inserts."""
         for column_id, written in sorted(self._written.items()):
             data, valid, due = self._data[column_id], self._valid.get(column_id), written & self.alive
             for here, segment, rows in self._pieces:
@@ -174,7 +170,7 @@ class Images:
 
 
 class Snapshots:
-    """Row versions that reads saw between two writes, as a source of columns."""
+    """Copies of the row versions that reads saw during the replay, as a source of columns."""
 
     def __init__(self, images: Images, column_ids: Iterable[int]) -> None:
         self._images = images
@@ -185,11 +181,11 @@ class Snapshots:
         self.n_rows = 0
 
     def take(self, images: I64) -> int:
-        """Copy the present state of some images; gives the number of the first copy."""
+        """Copy the current values of some images; return the index of the first copy."""
         return self.add(len(images), lambda column_id: self._images.column(column_id).take(images))
 
     def add(self, n_rows: int, column: Callable[[int], Value]) -> int:
-        """Add row versions, given column by column; gives the number of the first one."""
+        """Add row versions, given a function from column id to values; return the index of the first."""
         first = self.n_rows
         for column_id, pieces in self._pieces.items():
             pieces.append(column(column_id))
@@ -198,7 +194,7 @@ class Snapshots:
         return first
 
     def column(self, column_id: int) -> Value:
-        """Give one column of all copies; shape (n_rows,)."""
+        """Return one column of all versions."""
         found = self._whole.get(column_id)
         if found is None or len(found.data) != self.n_rows:
             found = self._whole[column_id] = self._join(self._pieces[column_id])

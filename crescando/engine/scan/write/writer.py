@@ -1,9 +1,11 @@
-"""Apply writes to row images, and count what they did.
+"""Apply writes to row images, in the order that `replay` chooses, and count their effects.
 
-Rules of the file: a write's effect on a row depends on that row and the write
-alone. A row on which the predicate, an assignment, a conversion or a
-constraint fails keeps *all* its values and is rejected; the others are written.
-Counts are kept per arc, so that whoever reports a range can.
+Invariants:
+
+- A write's effect on a row depends only on that row and that write.
+- If the predicate, an assignment, a conversion or a constraint fails on a row, that row is rejected and keeps
+  *all* its values. The write still applies to its other rows.
+- Counts are kept per key range, so that any replica can report any of its ranges.
 """
 
 from __future__ import annotations
@@ -32,14 +34,7 @@ from crescando.types import KeyRange
 
 
 class Tally:
-    """What each write of a batch did, per arc.
-
-    Parameters
-    ----------
-    n_operations : int
-        Operations of the batch.
-    arcs : sequence of KeyRange
-    """
+    """The affected, rejected and returned rows of a batch, per *cell*: an operation and a key range."""
 
     def __init__(self, n_operations: int, arcs: Sequence[KeyRange]) -> None:
         self._arcs = arcs
@@ -51,28 +46,25 @@ class Tally:
         self._returned: dict[int, ReturnedRows] = {}
 
     def returned(self, group: Group) -> ReturnedRows | None:
-        """Give where the rows that a group's writes return are kept, if they return any."""
+        """Return the buffer for a group's RETURNING rows, or None if its shape has no such clause."""
         outputs = group.plan.shape.returning
         return self._returned.setdefault(id(group), ReturnedRows(outputs)) if outputs else None
 
     def cells(self, group: Group, operations: I64, arcs: I64) -> I64:
-        """Number operations of a group and arcs."""
+        """Return the cell numbers of some local operation indices and key range indices."""
         return group.order[operations] * self._n_arcs + arcs
 
     def affected(self, order: I64, arcs: I64) -> None:
-        """Count rows as written by the operations at some places in the batch."""
+        """Count one affected row for each pair of a batch index and a key range index."""
         self._affected.append(order * self._n_arcs + arcs)
 
     def rejected(self, order: I64, arcs: I64, keys: list[Value], causes: Errors) -> None:
-        """Count rows as rejected."""
+        """Count one rejected row for each such pair, given its key and cause."""
         if len(order):
             self._failures.add(order * self._n_arcs + arcs, keys, causes)
 
     def written(self, group: Group) -> Written:
-        """Give what each write of a group did; every arc is reported, also with nothing.
-
-        Ends the counting.
-        """
+        """Return the outcome of a group's writes for every key range. Nothing may be counted afterwards."""
         if self._counts is None:
             self._counts = self._sum()
         members = group.members
@@ -92,7 +84,7 @@ class Tally:
         return counted.reshape(self._n_operations, len(self._arcs))
 
     def _remarks(self, group: Group) -> tuple[Remark, ...]:
-        """Give what a group's writes did beside affecting rows."""
+        """Return the rejections and RETURNING rows of a group's writes."""
         kept = self._returned.get(id(group))
         returned = {} if kept is None else kept.by_cell()
         if not (returned or self._failures.counts):
@@ -115,30 +107,20 @@ class Tally:
 
 
 def fit(table: Table, column_id: int, value: Value) -> Value:
-    """Convert a value to a column's type and texts, with the errors that its constraints raise."""
+    """Convert a value to a column's type and dictionary, and mark constraint violations as errors."""
     column = table.schema.column_by_id(column_id)
     assert column is not None
     fitted = convert(value, column.type)
     fitted = with_raised(fitted, column.type, fitted.data, domain_errors(column.type, fitted.data))
     if not column.nullable:
-        # Every error of a term has a smaller cause, so that this one never hides it.
+        # Expression errors have smaller cause codes, so this one never hides them.
         fitted.error = first_cause(fitted.error, null_error(fitted))
     pool = table.pools.get(column_id)
     return fitted if pool is None else recode(fitted, pool)
 
 
 class Writer:
-    """Applies writes to the images of one batch.
-
-    Parameters
-    ----------
-    table : Table
-    images : Images
-    tally : Tally
-    evaluator : Evaluator
-    recorder : Recorder, optional
-        Receives every change, if the table is captured.
-    """
+    """Applies writes to the row images of one batch; `recorder`, if given, captures every change."""
 
     def __init__(
         self,
@@ -185,7 +167,7 @@ class Writer:
         self._tally.affected(group.order[operations], self._images.arc[images])
 
     def _look(self, group: Group, images: I64, exists: Mask | bool) -> dict[int, Value]:
-        """Give what a group's writes return of images as they are before the write."""
+        """Capture images before a write, and return the old values that its RETURNING clause needs."""
         if self.recorder is not None:
             self.recorder.before(self._images, images, exists)
         kept = self._tally.returned(group)
@@ -200,7 +182,7 @@ class Writer:
         *,
         there_is_after: bool = True,
     ) -> None:
-        """Keep what a group's writes return of images, which are as they are after the write."""
+        """Capture images after a write, and buffer its RETURNING rows."""
         if self.recorder is not None:
             self.recorder.after(self._images, images, there_is_after, group.members.position[operations])
         kept = self._tally.returned(group)
@@ -209,7 +191,7 @@ class Writer:
             kept.add(self._tally.cells(group, operations, self._images.arc[images]), before, after)
 
     def count(self, order: I64, arcs: I64) -> None:
-        """Count rows as written by the operations at some places in the batch."""
+        """Count affected rows that were written elsewhere, by coalescing; see `WriteTally.affected`."""
         self._tally.affected(order, arcs)
 
     def _store(self, values: dict[int, Value], images: I64) -> None:
@@ -220,14 +202,7 @@ class Writer:
             self._images.store(column_id, images, value if pool is None else recode(value, pool))
 
     def bring(self, rows: Incoming, images: I64, places: I64) -> None:
-        """Insert or upsert incoming rows, each into one image; no image occurs twice.
-
-        Parameters
-        ----------
-        rows : Incoming
-        images, places : ndarray of int64, shape (n,)
-            Image and index into the incoming rows.
-        """
+        """Insert or upsert the rows at `indices`, each into its image; no image occurs twice."""
         group = rows.group
         operations = rows.operation[places]
         alive = self._images.alive[images]
@@ -250,7 +225,7 @@ class Writer:
             for column_id in self._table.types:
                 if column_id not in given:
                     self._images.clear(column_id, born)
-        # The key of an image is what it is; only the other columns are replaced.
+        # An image's key is fixed, so only the other columns are written.
         keys = self._table.key_ids
         self._store({column: given[column].take(places) for column in given if column not in keys}, images)
         self._images.alive[images] = True
