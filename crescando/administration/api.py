@@ -19,10 +19,10 @@ from crescando.administration.queries import Questions
 from crescando.administration.requests import Action, Wish
 from crescando.administration.status import ClusterStatus, ProcessStatus, by_role, changes_of, status_of
 from crescando.administration.worker import Worker
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle
 from crescando.client.futures.waiting import TIMEOUT_S_DEFAULT
-from crescando.composition.backend import LoopBackend
 from crescando.composition.naming import Name
 from crescando.errors import ClosedError, CrescandoError, RefusedError, SpecError
 from crescando.routing.control import Command, MessageId

@@ -16,9 +16,9 @@ from dataclasses import dataclass
 from functools import partial
 
 from crescando.administration.plans import describe, share
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.futures.waiting import TIMEOUT_S_MAX, Awaited, Steps, checked_timeout, wait, wait_async
-from crescando.composition.backend import LoopBackend
 from crescando.errors import ClosedError, CrescandoError, DeadlineError
 from crescando.protocol.messages import Watch, Watched
 from crescando.routing.control import MessageId

@@ -18,9 +18,9 @@ from crescando.administration.plans import MovePlan, describe, plan_of
 from crescando.administration.progress import Progress, State, progress_of
 from crescando.administration.queries import Questions, Weighed
 from crescando.administration.requests import Wish
+from crescando.backend.loop_backend import LoopBackend
 from crescando.client.execution.dispatcher import Desk
 from crescando.client.execution.handles import ControlHandle
-from crescando.composition.backend import LoopBackend
 from crescando.errors import CrescandoError, MoveDroppedError, OperationError, RefusedError, SpecError
 from crescando.routing.control import DropChange, MessageId
 from crescando.routing.happenings import Dropped, Ended

@@ -15,7 +15,7 @@ from typing import Any
 from crescando.administration.plans import MovePlan, plan_for
 from crescando.administration.progress import Copying
 from crescando.administration.requests import Wish
-from crescando.composition.backend import LoopBackend
+from crescando.backend.loop_backend import LoopBackend
 from crescando.composition.naming import Name, identify
 from crescando.errors import CrescandoError, DeadlineError, refusal_error
 from crescando.protocol.messages import RANGES_WEIGHED, Retire, Retires, Weigh, Weighs

@@ -74,8 +74,8 @@ def checked_size(request: Request, bytes_max: int) -> Request:
     if n_bytes > bytes_max:
         if request.then:
             what, mend = (
-                "the transaction",
-                "write fewer rows per transaction, or split large values across rows",
+                "the write batch",
+                "write fewer rows per write batch, or split large values across rows",
             )
         elif request.shape.columns:
             what, mend = "one row", "split large values across rows"

@@ -110,7 +110,7 @@ def test_what_is_too_long_for_one_message_is_not_sent() -> None:
         transaction = store.transaction()
         for place in (4, 5):
             transaction.table("t").insert({"k": [place], "many": ["z" * (2 << 20)]})
-        with pytest.raises(StatementError, match="the transaction would be 4 MiB"):
+        with pytest.raises(StatementError, match="the write batch would be 4 MiB"):
             transaction.__exit__(None, None, None)
 
         assert sorted(table.select(["k"]).rows()) == [(0,), (1,)]
