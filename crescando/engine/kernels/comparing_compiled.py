@@ -34,7 +34,7 @@ _CHUNK = 64 * 64
 """Rows that all operations test before the next ones are loaded, so that they stay in the cache."""
 
 _ADDRESS, _WIDTH, _LEAST, _BASE, _SCALE, _VALID, _FIRST = range(7)
-"""The fields of a column descriptor. `_LEAST` is the smallest representable number."""
+"""The fields of a column descriptor. `_MINIMUM` is the smallest representable number."""
 
 _NONE, _SOME, _EVERY = range(3)
 """Which of the representable numbers pass a test."""

@@ -111,7 +111,7 @@ def number_keys(
 def number_cells(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
-    """Like `number_keys`, for a table that holds the number, or -1, at ``parent * span + key - low``."""
+    """Like `factorize_hashed`, with each number, or -1, stored at ``parent * span + key - low``."""
     cells = parents * span + (keys - low)
     absent = (table[cells] < 0).nonzero()[0][::-1]
     table[cells[absent]] = absent  # The last assignment wins, which is the first occurrence.

@@ -221,7 +221,7 @@ def reduce_lanes(bitmaps: U64, numbers: NDArray[Any], is_minimum: bool) -> I64:
 def number_keys(
     table: I64, n_used: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> tuple[int, int]:
-    """Number the distinct (parent, key) pairs; see `query_sets.number_keys`."""
+    """Number the distinct (parent, key) pairs; see `query_sets.factorize_hashed`."""
     last = np.uint64(table.shape[0] - 1)
     shift, n_new = np.uint64(64) - count_bits(last), 0
     for i in range(keys.size):
@@ -243,7 +243,7 @@ def number_keys(
 def number_cells(
     table: I32, n_used: int, span: int, low: int, parents: I64, keys: I64, numbers: I64, firsts: I64
 ) -> int:
-    """Number the distinct (parent, key) pairs; see `query_sets.number_cells`."""
+    """Number the distinct (parent, key) pairs; see `query_sets.factorize_direct`."""
     n_new = 0
     for i in range(keys.size):
         cell = np.uint64(parents[i] * span + (keys[i] - low))
