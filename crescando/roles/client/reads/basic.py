@@ -14,7 +14,7 @@ from __future__ import annotations
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Collection, Iterator, Sequence
-from typing import cast
+from itertools import islice
 
 import numpy as np
 
@@ -35,7 +35,7 @@ from crescando.roles.client.reads.attempts import (
 from crescando.roles.client.reads.config_cache import KnownLayout
 from crescando.roles.client.reads.retry import AWAY, Standings
 from crescando.roles.client.tracking.payload import Packing, Spread
-from crescando.roles.client.tracking.records import Asked, Waiting
+from crescando.roles.client.tracking.records import Asked
 from crescando.roles.limits import ClientLimits
 from crescando.routing.avoiding import best_routes, parts_of
 from crescando.routing.base import Config, Refusal
@@ -180,8 +180,10 @@ class BasicReader(RetryingReader):
         """Send one batch from the front of a group to the best-ranked replicas."""
         if group.deadline_s is None:
             group.deadline_s = now_s + DEADLINE_S
-        waiting = cast("deque[Waiting | Asked]", group.reads)  # `Packing` adds no `Asked` to single reads.
-        packing = Packing(waiting, self.limits.batch_operations, self.limits.batch_bytes)
+        batch = Asked(*zip(*islice(group.reads, self.limits.batch_operations), strict=True))
+        packing = Packing(deque([batch]), len(batch), self.limits.batch_bytes)
+        for _ in packing.tokens:
+            group.reads.popleft()
         first = self._take_numbers(len(packing))
         self._in_flight.add(packing.run(first))
         reads = packing.submission(self.me, first, 0, self._offsets)

@@ -138,10 +138,3 @@ class DirectReads:
     def wake_at_s(self) -> float | None:
         """The time of the next timeout or retry."""
         return earliest(self.snapshots.wake_at_s, self.basics.wake_at_s)
-
-
-def basic_apart(asked: Collection[Waiting]) -> tuple[list[Waiting], list[Waiting]]:
-    """Split requests into basic reads, which can outlast a loss of quorum, and the others."""
-    others = [each for each in asked if each[1].isolation != "basic"]
-    basic = [each for each in asked if each[1].isolation == "basic"] if len(others) < len(asked) else []
-    return basic, others

@@ -30,7 +30,7 @@ from crescando.protocol.feeds import CUT
 from crescando.protocol.loads import ORDERED_CHUNK
 from crescando.protocol.requests import Alike, Request, Step
 from crescando.roles.client.tracking.in_flight_batches import READ, WRITE, Run
-from crescando.roles.client.tracking.records import Asked, Waiting
+from crescando.roles.client.tracking.records import Asked
 from crescando.routing.batch import GROWS, I64, U8, U32, U64, Submission, offsets_of
 from crescando.types import MessageKind, ProcessId, Scope
 
@@ -86,7 +86,7 @@ class Packing:
     Parameters
     ----------
     waiting : deque of Asked
-        Consumed from the front. Basic reads, which are retried one by one, come as (token, request) pairs.
+        Consumed from the front.
     n_max : int
         Requests that are taken at most.
     bytes_max : int
@@ -101,11 +101,7 @@ class Packing:
     """
 
     def __init__(
-        self,
-        waiting: deque[Asked] | deque[Waiting | Asked],
-        n_max: int,
-        bytes_max: int,
-        encodings: Encodings | None = None,
+        self, waiting: deque[Asked], n_max: int, bytes_max: int, encodings: Encodings | None = None
     ) -> None:
         self._encodings = {} if encodings is None else encodings
         self.tokens: list[int] = []
@@ -122,10 +118,7 @@ class Packing:
         self._room = bytes_max
         parts: list[Sequence[Request]] = []
         while waiting and self._room > 0 and (n_left := n_max - len(self.tokens)) > 0:
-            front = waiting[0]
-            tokens, requests = (
-                (front.tokens, front.requests) if isinstance(front, Asked) else (front[:1], front[1:])
-            )
+            tokens, requests = waiting[0].tokens, waiting[0].requests
             is_alike = type(requests) is Alike
             # A configuration message travels alone, because the log reserves room for it.
             if parts and (len(tokens) > n_left or (not is_alike and requests[0].is_config)):

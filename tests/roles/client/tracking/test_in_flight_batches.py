@@ -232,7 +232,7 @@ def test_a_run_is_found_by_number_and_forgotten_when_it_is_over() -> None:
 def test_messages_made_together_are_those_made_one_by_one() -> None:
     requests = [add(1, 1), read_all(), insert(3), add(3, 3), read_all(), add(4, 70_000)] * 3
     requests[4] = msgspec.structs.replace(requests[4], ranges=ALONE)
-    packing = Packing(deque(enumerate(requests)), 100, 1 << 20)
+    packing = Packing(deque([Asked(range(len(requests)), requests)]), 100, 1 << 20)
     sent = packing.submission(ME, 7, 0, Spread(1))
 
     shapes: dict[bytes, int] = {}
@@ -248,8 +248,9 @@ def test_messages_made_together_are_those_made_one_by_one() -> None:
 
 @pytest.mark.parametrize("bytes_max", [1, 40, 200, 10_000])
 def test_a_submission_is_full_after_the_message_that_fills_it(bytes_max: int) -> None:
-    waiting = deque(enumerate([add(n, n) for n in range(700)]))
-    sizes = [len(encode_call(0, encode_parameters(r.shape, r.parameters))) for _, r in waiting]
+    requests = [add(n, n) for n in range(700)]
+    waiting = deque(map(Asked.of_one, range(700), requests))
+    sizes = [len(encode_call(0, encode_parameters(r.shape, r.parameters))) for r in requests]
     expected, so_far = 1, sizes[0] + len(add(0, 0).shape.encode())
     while so_far < bytes_max and expected < 650:
         so_far += sizes[expected]
@@ -258,7 +259,7 @@ def test_a_submission_is_full_after_the_message_that_fills_it(bytes_max: int) ->
     packing = Packing(waiting, 650, bytes_max)
 
     assert list(packing.tokens) == list(range(expected))
-    assert [token for token, _ in waiting] == list(range(expected, 700))
+    assert [token for batch in waiting for token in batch.tokens] == list(range(expected, 700))
 
 
 @pytest.mark.parametrize("counts", [(1, 9, 1, 300), (4096, 2)])
