@@ -1,10 +1,13 @@
-"""What a client does beside the order for atomic loads: bytes to their owners, and a look before a load ends.
+"""Prepare the steps of bulk loads out of band, before the client submits them to the log.
 
-Rules of the file: a chunk is ordered when everybody who is to hold it, by the layout this client
-knows, has said that its bytes are there; until it has its outcome its bytes are kept, for owners
-that the client did not know. A load's end is ordered when everybody who holds anything has said that
-nothing that counts of the load is lacking, by a layout no older than what was staged: so that what is ordered
-then can be done by all at once. Nothing here is in the session's order.
+A step is a chunk of rows or the end of a load. Steps are not ordered with the session's other operations.
+
+Invariants:
+
+- A chunk is logged once all its replicas, by the cached Config, have acknowledged its bytes. The bytes are
+  kept until the chunk has its outcome, because a replica unknown to this client may fetch them.
+- A commit or seal is logged once every replica, by a Config no older than the last chunk, has confirmed that
+  it lacks no chunk of the winning attempts. All replicas can then execute it without waiting for data.
 """
 
 from __future__ import annotations
@@ -39,20 +42,18 @@ from crescando.routing.control import CommitLoad, LoadMessage, PublishLoad, Seal
 from crescando.types import FULL_RING, KeyRange, MessageKind, ProcessId
 
 AGAIN_S = 0.2
-"""When somebody is asked again, or brought bytes again, who had no room, lacked something or is silent."""
+"""Delay before retrying a replica that had no room, lacked chunks or was disconnected."""
 
 SILENT_S = 2.0
-"""When somebody who does not answer is told everything again."""
+"""Delay before resending to a replica that has not replied."""
 
 
 @dataclass(slots=True, eq=False)
 class _Open:
-    """A step of a load that is not ordered yet.
+    """A step that is not logged yet.
 
-    Attributes
-    ----------
-    due_s : dict of ProcessId to float
-        Who has not said what is waited for, and when to tell him (again).
+    `due_s` maps the replicas that have not confirmed it to the time of the next message to each. `config` is
+    the Config that determined the replicas.
     """
 
     token: int
@@ -66,17 +67,9 @@ class _Open:
 
 
 class Beside:
-    """The steps of loads of one client that are not ordered yet, and the bytes of those that are.
+    """One client's load steps that are not logged yet, and the bytes of logged chunks without an outcome.
 
-    Parameters
-    ----------
-    me : ProcessId
-    limits : ClientLimits
-    layout : KnownLayout
-    numbers : iterator of int
-        Gives numbers above 0 for what is asked outside the order, each once.
-    ended : list
-        Takes what ends without being ordered.
+    `numbers` yields the numbers of out-of-band requests. Steps that fail are appended to `events`.
     """
 
     def __init__(
@@ -98,13 +91,13 @@ class Beside:
         self._by_digest: dict[bytes, set[int]] = {}
         self._asked: dict[int, tuple[int, ProcessId]] = {}
         self._kept: dict[int, StagedChunk] = {}
-        """The chunks that are ordered and have no outcome, by token."""
+        """Logged chunks that have no outcome, by token."""
         self._to_send: list[tuple[ProcessId, Any]] = []
         self._ended = ended
         self._now_s = 0.0
 
     def __len__(self) -> int:
-        """How many steps are not ordered."""
+        """Return the number of steps that are not logged."""
         return len(self._waiting) + len(self._open)
 
     def append(self, steps: Asked) -> None:
@@ -112,7 +105,7 @@ class Beside:
         self._waiting += steps.each()
 
     def finish(self, told: Iterable[Told]) -> None:
-        """Let the bytes of chunks go that have their outcome."""
+        """Release the bytes of the chunks whose outcomes are among the events."""
         if not self._kept:
             return
         for each in told:
@@ -123,7 +116,7 @@ class Beside:
                 self._kept.pop(each.token, None)
 
     def take_all(self) -> list[int]:
-        """Forget everything that is not ordered; gives the tokens."""
+        """Abandon the steps that are not logged, and return their tokens."""
         tokens = [*self._open, *(token for token, _ in self._waiting)]
         self._waiting.clear()
         self._open.clear()
@@ -135,7 +128,7 @@ class Beside:
     # Messages.
 
     def on_message(self, peer: ProcessId, message: Brought | Lack | StagedTold) -> None:
-        """Take a storage process's word."""
+        """Handle a storage process's reply, or its request for a chunk that it lacks."""
         match message:
             case Brought(digest, refusal):
                 for token in self._by_digest.get(digest, ()):
@@ -170,13 +163,13 @@ class Beside:
             step.due_s[peer] = self._now_s + AGAIN_S * 2.0 ** min(step.n_again // 4, 2)
 
     def end_session(self, peer: ProcessId) -> None:
-        """Learn that a session has ended: what was said in it is said again."""
+        """Resend at once whatever the peer has not confirmed."""
         self._asked = {number: each for number, each in self._asked.items() if each[1] != peer}
         for step in self._open.values():
             if peer in step.due_s:
                 step.due_s[peer] = 0.0
 
-    # A turn's end.
+    # Sending.
 
     def flush(self, now_s: float, lead: ProcessId | None, reachable: Collection[ProcessId]) -> list[Asked]:
         """Return the steps that can now enter the log, one per batch, because a commit is sent alone."""
@@ -202,7 +195,7 @@ class Beside:
         return ordered
 
     def take_to_send(self) -> list[tuple[ProcessId, Any]]:
-        """Give what is to be sent."""
+        """Return and clear the outgoing messages."""
         to_send, self._to_send = self._to_send, []
         return to_send
 
@@ -219,7 +212,7 @@ class Beside:
             if isinstance(load, StagedChunk):
                 self._by_digest.setdefault(load.digest, set()).add(token)
             else:
-                # Of what is staged somebody may hold a part of whom this client has not heard.
+                # A replica that this client does not know yet may hold some of the chunks.
                 self._layout.want()
 
     def _close(self, step: _Open) -> None:
@@ -233,7 +226,7 @@ class Beside:
                 del self._by_digest[load.digest]
 
     def _find_owners(self, step: _Open) -> Exception | None:
-        """Find out who is waited for, by the newest layout; gives why the step cannot be."""
+        """Update the step's replicas from the cached Config; return an error if it refuses the step."""
         config, load = self._layout.config, step.request.load
         is_new = config is not None and config is not step.config
         if isinstance(load, LoadEnd):
@@ -251,7 +244,7 @@ class Beside:
         try:
             owners = _owners(config, self.me, step.request.shape.table, ranges)
         except Refusal as refusal:
-            # An old layout says so, or the order will.
+            # The cached Config may be stale, so wait briefly for a newer one.
             if step.config is None and self._now_s < step.asked_s + SILENT_S:
                 self._layout.want()
                 return None
@@ -261,7 +254,9 @@ class Beside:
         return None
 
     def _tell(self, step: _Open, now_s: float, reachable: Collection[ProcessId]) -> None:
-        """Bring or ask what is due; whoever cannot be reached may be none of those who matter any more."""
+        """Send the messages that are due. An unreachable replica may have been replaced, so refresh the
+        Config.
+        """
         load = step.request.load
         for owner, due_s in step.due_s.items():
             if now_s < due_s:
@@ -280,7 +275,7 @@ class Beside:
                 self._to_send.append((owner, AskStaged(number, load.load, load.staged, attempts)))
 
     def _ordered(self, step: _Open) -> Request:
-        """Give the request with what its message says."""
+        """Return the step's request with its log entry in place of its data."""
         load = step.request.load
         if isinstance(load, StagedChunk):
             self._kept[step.token] = load
@@ -318,7 +313,7 @@ class Beside:
 
 
 def _owners(config: Config, me: ProcessId, table: int, ranges: Iterable[KeyRange]) -> list[ProcessId]:
-    """Give who is sent a write to some ranges."""
+    """Return the destinations of a write to the key ranges."""
     return sorted(config.destset(Message(me, 1, MessageKind.WRITE, table, tuple(ranges), 0, b"")))
 
 

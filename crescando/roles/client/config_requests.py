@@ -1,4 +1,4 @@
-"""A client's configuration messages on their way, each until it is stable or refused, and its questions."""
+"""Track a client's configuration messages until they are stable or refused, and its Config queries."""
 
 from __future__ import annotations
 
@@ -11,13 +11,7 @@ from crescando.routing.ecast.messages import ConfigState
 
 
 class Configurations:
-    """Those that have no outcome.
-
-    Attributes
-    ----------
-    asked : list of int
-        What the users call their questions for the present configuration.
-    """
+    """Configuration messages without an outcome; `queries` holds the tokens of pending Config queries."""
 
     def __init__(self) -> None:
         self.asked: list[int] = []
@@ -27,15 +21,15 @@ class Configurations:
         return len(self._tokens)
 
     def add(self, number: int, token: int) -> None:
-        """Wait for one more."""
+        """Track a submitted message."""
         self._tokens[number] = token
 
     def answered(self, state: ConfigState) -> list[Completion]:
-        """Give what the answer of the router that leads ends; one without a configuration was to others."""
+        """Complete the queries with the leader's reply. A reply without a Config answers another request."""
         return [] if not state.config else [Completion(token, outcome=state) for token in self.take_asked()]
 
     def take_asked(self) -> list[int]:
-        """Give the questions, of which none is left then."""
+        """Remove and return the tokens of the queries."""
         asked, self.asked = self.asked, []
         return asked
 
@@ -44,7 +38,7 @@ class Configurations:
         return [(number, self._tokens.pop(number)) for number in list(self._tokens) if number > last]
 
     def settle(self, upto: int, excepted: Mapping[int, NotStable]) -> list[Completion]:
-        """Learn what is stable, and what was refused; gives what ends with that."""
+        """Complete the messages that are stable, up to number `upto`, and fail those in `excepted`."""
         completions = []
         for number in [known for known in self._tokens if known <= upto or known in excepted]:
             exception = excepted.get(number)
@@ -53,6 +47,6 @@ class Configurations:
         return completions
 
     def end(self, error: Exception, which: Callable[[int], bool] = lambda number: True) -> list[Completion]:
-        """Wait no more for those with some numbers."""
+        """Fail the messages whose numbers satisfy the predicate."""
         ended = [number for number in self._tokens if which(number)]
         return [Completion(self._tokens.pop(number), error=error) for number in ended]

@@ -1,14 +1,20 @@
-"""The client role: an ordered stream of operations, and their outcomes.
+"""The client core: submit a session's operations in order, and determine their outcomes.
 
-Rules of the file: an operation is done when every ring range it asked for is covered by exactly one
-answer; scopes prove it, no matching of duplicates is needed. Sequential reads and writes go through the
-order; results come back on direct channels. If an owner dies between the order and the answer, the other
-owners are asked: they tell what writes did, and reads that nobody holds any more are sent again, whole,
-at a new position, unless the session has written since (`ReadLostError`). What is not even stable,
-though a storage process keeps silent for long, is waited for no more (`contact`). Snapshot and basic
-reads go around the order (`direct`); their answers, like those of replica reads, are numbered below 0.
-Steps of loads are ordered when everything is where it must be (`beside`). While no majority of routers
-answers, only basic reads are taken, and nobody waits for what was ordered.
+The driver queues requests, passes in messages, calls `flush` and collects `take_events`. It identifies each
+request by a *token*. The client gives each message that it submits to the log a consecutive *number*.
+
+Invariants:
+
+- Writes and sequential reads go through the log. Snapshot reads, basic reads and requests to one process
+  bypass it (`reads/`), and their results have negative numbers. Load steps are prepared first
+  (`chunk_upload`).
+- Results come directly from the storage processes. An operation is complete when their scopes cover its key
+  ranges; a result that covers nothing new is a duplicate.
+- If a stable operation lacks a result, the client asks all replicas (`outcomes`). They report the outcome of
+  a write. A read that none holds is resubmitted whole, unless the session has written since
+  (`ReadLostError`).
+- Operations that stay unstable while a storage process is not responding time out (`liveness`).
+- Without a router quorum, only basic reads are accepted, and unstable operations fail.
 """
 
 from __future__ import annotations
@@ -67,21 +73,16 @@ _ERRORS: dict[str, Callable[[str], Exception]] = {
 
 
 class Client:
-    """One client process's core.
+    """The state machine of one client process.
 
     Parameters
     ----------
-    me : ProcessId
-    multicast : Multicast
-    storages : sequence of ProcessId
-        The storage processes, from which results come.
     join : bytes
-        Payload of the message with which this client joins, its number 1.
+        The payload of this client's join, which is its message number 1.
     config_type : type
-        Of the routing configuration, by which basic reads find their owners.
-    supers : sequence of ProcessId
-        Those that look after it; later ones it learns from them.
-    limits : ClientLimits
+        Decodes the Config by which basic reads and load chunks are routed.
+    storages, supers : sequence of ProcessId
+        The initial storage processes and supervisors. The supervisors' pings announce later ones.
     """
 
     def __init__(
@@ -127,21 +128,21 @@ class Client:
         self._submit([Message(me, 1, MessageKind.CONFIG, -1, (), 0, join)], b"")
         self._offsets = Spread(me.incarnation)
 
-    # What users ask.
+    # Requests from the driver.
 
     @property
     def is_over(self) -> bool:
-        """Whether it was expelled: nothing more is taken."""
+        """Whether the client accepts no more requests, normally because it was expelled."""
         return bool(self._closed)
 
     @property
     def n_in_flight(self) -> int:
-        """How many data operations have no outcome yet."""
+        """The number of data operations without an outcome, including queued ones."""
         return len(self._requests) + len(self._operations) + len(self._direct) + len(self._beside)
 
     @property
     def _refusal(self) -> CrescandoError | None:
-        """Why nothing new is taken now."""
+        """The error with which new requests are refused, if any."""
         return ClosedError(self._closed) if self._closed else self._watch.hopeless
 
     def request(self, token: int, request: Request) -> None:
@@ -163,7 +164,7 @@ class Client:
                 self._requests.append_direct(part)
 
     def configure(self, token: int, payload: bytes) -> int | None:
-        """Submit a configuration message, behind everything requested before; gives its number if it is."""
+        """Submit a configuration message after all queued operations; return its number unless refused."""
         refusal = self._refusal
         if refusal is not None:
             self._completions.append(Completion(token, error=refusal))
@@ -175,31 +176,31 @@ class Client:
         return number
 
     def ask_config(self, token: int) -> None:
-        """Ask the lead router for the present configuration; the outcome is a `ConfigState`."""
+        """Request the current Config from the leader; the outcome is a `ConfigState`."""
         if self._closed:
-            # No router welcomes a client that was expelled, so it may know none that leads.
+            # No router welcomes an expelled client, so it may never learn the leader.
             self._completions.append(Completion(token, error=ClosedError(self._closed)))
             return
         self._configurations.asked.append(token)
         self._ask_config()
 
     def cancel(self, tokens: Iterable[int]) -> None:
-        """Wait no more for some reads; what is no read, or has its outcome, is left alone."""
+        """Cancel reads at the next flush. Tokens of writes and of completed operations are ignored."""
         self._receipts.cancel(tokens)
 
     def ask(self, token: int, process: ProcessId, question: Callable[[int], Any]) -> None:
-        """Ask a storage process or a super something outside the order, in a message with a number."""
+        """Send ``make_request(number)`` out of band to a storage process or supervisor."""
         if process not in self.reachable and process not in self.supers:
             self._completions.append(no_session(token, process))
         else:
             self._out.send.append((process, question(self._replicas.ask(token, process))))
 
     def numbers(self) -> dict[int, int]:
-        """Give the message number of each data operation that has no outcome yet, by token."""
+        """Return the message number of each submitted operation without an outcome, by token."""
         return dict(self._operations.tokens())
 
     def take_told(self) -> list[Told]:
-        """Give what happened since the last call."""
+        """Return and clear the events that have occurred since the last call."""
         if not self._completions:
             return []
         self._beside.finish(self._completions)
@@ -219,7 +220,7 @@ class Client:
             self._contact.on_connected(peer, now_s)
             self.reachable[peer] = None
             self._out.send += [(peer, Attach()), (peer, Answered(self._receipts.answered))]
-            # Results sent while there was no session are gone.
+            # Results sent while there was no connection are lost.
             self._inquiries.suspect()
             self._direct.snapshots.lose_session()
         elif peer.role == "super":
@@ -249,10 +250,10 @@ class Client:
         self.multicast.on_refused(peer, now_s)
 
     def on_executed(self, result: Any, now_s: float) -> None:
-        """Clients execute nothing."""
+        """Do nothing, since clients execute no operations."""
 
     def on_message(self, peer: ProcessId, message: Any, now_s: float) -> None:
-        """Take a message of a router or a storage process."""
+        """Handle a message from a router, storage process or supervisor."""
         self._contact.hear(peer, now_s)
         match message:
             case StableMessage():
@@ -275,7 +276,7 @@ class Client:
             case Changed():
                 self.changed.append(message.table)
             case Pong():
-                """Its coming is all it says."""
+                """Its arrival, recorded above, is all that matters."""
             case Brought() | Lack() | StagedTold():
                 self._beside.on_message(peer, message)
             case Quorum():
@@ -292,7 +293,7 @@ class Client:
                     self._ask_config()
 
     def flush(self, now_s: float) -> Output:
-        """Submit what waits, look after what lacks an answer, and send."""
+        """Process stability events and timeouts, submit queued operations, and return the output."""
         for event in self.multicast.take_events():
             if isinstance(event, StableEvent):
                 self._on_stable(event, now_s)
@@ -324,7 +325,7 @@ class Client:
         if direct.is_active:
             self._send_direct(now_s)
         self._inquire(now_s)
-        # The owners may forget what nobody will ask for.
+        # Let the replicas discard outcomes that have arrived and reads that were cancelled.
         lowest = self._operations.lowest(self.multicast.next_number)
         for message in self._receipts.take(lowest, now_s, is_idle=not self._operations):
             self._out.send.extend((peer, message) for peer in self.reachable)
@@ -345,7 +346,7 @@ class Client:
             self._beside.wake_at_s,
             self._watch.wake_at_s,
             self._reconnects.wake_at_s,
-            # What time alone cannot submit must not be waited for: it would be due at once, for ever.
+            # Wake only if the stall timeout would permit a submission; otherwise the loop would spin.
             self._submitted_s + self.limits.stall_s if self._requests and self._may_submit(1e99) else None,
         )
         return out
@@ -356,7 +357,7 @@ class Client:
         self.multicast.submit(submission(messages, shared=shared, acknowledged=self.multicast.acknowledged))
 
     def _submit_waiting(self, now_s: float | None) -> None:
-        """Pack waiting operations; nothing while enough is on its way, unless the time is None."""
+        """Submit queued operations within the in-flight limits, or all of them if `now_s` is None."""
         while self._requests and (now_s is None or self._may_submit(now_s)):
             self._submitted_s = now_s if now_s is not None else self._submitted_s
             first, limits = self.multicast.next_number, self.limits
@@ -366,7 +367,7 @@ class Client:
             self.multicast.submit(sent)
 
     def _send_direct(self, now_s: float) -> None:
-        """Send the reads around the order whose session's earlier writes are on their way, or done."""
+        """Send the snapshot and basic reads that no longer wait for an earlier write of the session."""
         turn = self._direct.flush(
             now_s,
             lead=self.multicast.lead,
@@ -405,7 +406,7 @@ class Client:
             self._on_failed(failed)
 
     def _take(self, told: Sequence[Stable | Executed]) -> None:
-        """Tell what has become of many operations."""
+        """Report events, and advance the highest log position that the session has seen."""
         self._completions += told
         for each in told:
             if isinstance(each, Executed):
@@ -415,7 +416,7 @@ class Client:
                         self._resubmissions.pop(token, None)
 
     def _find(self, number: int, at: int) -> InFlight | None:
-        """Give the operation that an answer at a position belongs to, if it lacks one."""
+        """Return the operation in flight to which a result belongs, if any."""
         if number < 0:
             return self._direct.find(number, at)
         return self._operations.get(number)
@@ -494,7 +495,7 @@ class Client:
                     self._finish_if_done(operation)
 
     def _on_verdicts(self, event: StableEvent) -> None:
-        """Settle configuration messages, and the operations that will never be stable."""
+        """Complete configuration messages, and fail or resubmit the operations that were refused or lost."""
         excepted = {exception.number: exception for exception in event.exceptions}
         self._completions += self._configurations.settle(event.upto, excepted)
         lost: list[InFlight] = []
@@ -508,7 +509,7 @@ class Client:
                 lost.append(operation)
             else:
                 self._fail(operation, LostError(exception.reason))
-        # Each goes before what waits, so the last one first.
+        # Each is prepended to the queue, so reversing preserves their order.
         for operation in reversed(lost):
             self._resubmit(operation)
 
@@ -516,7 +517,7 @@ class Client:
         self._closed = f"this client was expelled from the cluster at position {event.position}"
         self._verdict_by_s = now_s + self.limits.verdict_s
         if event.learned < max(1, self.multicast.acknowledged):
-            # The routers have forgotten even its join: what it sent last may be in the order or not.
+            # The routers have no record of this client, so its last messages may or may not be logged.
             self._fail_unstable(self._closed, self.multicast.next_number)
         for number in list(self._operations):
             if number > event.learned and not self._operations[number].is_stable:
@@ -526,7 +527,7 @@ class Client:
         self._fail_unsent(ClosedError(self._closed))
 
     def _fail_unstable(self, reason: str, below: int) -> None:
-        """End what nobody tells this client of, of the numbers below one: it may take effect or not."""
+        """Fail the unstable messages numbered less than `below`, which may or may not take effect."""
         error = OperationError(f"{reason}; it is unknown whether the operation took effect")
         old = itertools.takewhile(lambda number: number < below, list(self._operations))
         for operation in [self._operations[number] for number in old]:
@@ -536,7 +537,7 @@ class Client:
         self._completions += self._configurations.end(error, lambda number: number < below)
 
     def _call_off(self) -> None:
-        """End the reads that their users have cancelled."""
+        """Fail the reads that were cancelled."""
         unsent, sent = self._receipts.take_cancelled(self._requests, self._operations, self._direct)
         error = ReadCancelledError("the read was cancelled")
         for operation in sent:
@@ -564,12 +565,12 @@ class Client:
         reason = f"timed out waiting for {', '.join(map(str, sorted(self._contact.silent)))}"
         self._fail_unstable(reason, self._contact.hopeless)
         if self._requests and self._contact.hopeless >= self.multicast.next_number:
-            # As long ago the last one was sent: what is open is all that may be, and does not end.
+            # Even the last submission has timed out, so the in-flight limits will keep the queue blocked.
             error = RefusedError(f"not sent because too many operations are unconfirmed: {reason}")
             self._end_unsent(self._requests.clear(), error)
 
     def _fail_unsent(self, error: Exception) -> None:
-        """Fail what has no number yet, and what changes nothing."""
+        """Fail unsent requests and out-of-band reads. Basic reads continue unless the client is closed."""
         direct = self._direct if self._closed else self._direct.snapshots
         unsent = [*self._requests.clear(), *direct.take_all(), *self._beside.take_all()]
         self._end_unsent([*unsent, *self._configurations.take_asked()], error)
@@ -581,7 +582,7 @@ class Client:
         self._completions += [Completion(token, error=error) for token in tokens]
 
     def _fail_without_quorum(self) -> None:
-        """Let nobody wait for an order that does not come, and say what is known."""
+        """Fail everything that needs the routers, stating whether it may have been applied."""
         self._fail_unsent(self._watch.error("no"))
         for operation in list(self._operations.values()):
             if not operation.is_stable:
@@ -589,7 +590,7 @@ class Client:
         self._completions += self._configurations.end(self._watch.error("unknown"))
 
     def _resubmit(self, operation: InFlight) -> None:
-        """Send a read again, whole, at a new position; never across an own later write."""
+        """Queue a lost read for a new log position, unless it would then see a later write of the session."""
         attempt = self._resubmissions.get(operation.token, 0) + 1
         obstacle = self._closed
         if self._requests.last_write > operation.number:
@@ -608,17 +609,17 @@ class Client:
         self.resubmitted += 1
         self._requests.prepend(Asked.of_one(operation.token, operation.request))
 
-    # Asking the owners.
+    # Inquiries about missing outcomes.
 
     def _inquire(self, now_s: float) -> None:
-        """Ask every reachable owner about stable operations that lack an outcome."""
+        """Ask every connected replica about the stable operations that lack an outcome."""
         question = self._inquiries.look(self._operations, self.reachable, now_s, known=self._storages)
         if question is not None:
             self._out.send.extend((peer, question) for peer in self.reachable)
             self._ask_config()
 
     def _give_up(self, given_up: GivenUp) -> None:
-        """Take it that an outcome died with whoever knew it."""
+        """Handle an outcome that no replica will report: fail a write, and resubmit a read if possible."""
         operation = given_up.operation
         if not operation.is_read:
             self._direct.basics.doubt()

@@ -1,7 +1,7 @@
-"""A client that stays within one run of a cluster, and returns what a successor may send.
+"""A client that stays within one run of a cluster, and hands its unsent work to a successor.
 
-A restarted cluster reuses addresses, process names and ballots, but knows no earlier client. So a client
-that has joined never follows a leader without a record of it, and cannot retransmit into another run.
+A restarted cluster reuses addresses, process names and ballots, but knows no earlier client. A client that
+has joined therefore never follows a leader without a record of it, and cannot retransmit into another run.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class FencedClient(Client):
         self._seen = max(self._seen, seen)
 
     def take_unsent(self) -> list[Unsent]:
-        """Return, in submission order, the work that this client gave up without an outcome."""
+        """Return, in submission order, the work that had no effect and that a successor may send."""
         unsent, self._unsent = self._unsent, []
         return unsent
 

@@ -1,32 +1,8 @@
-"""Whether what a client has submitted can still become stable, judged by which storage processes it hears.
+"""Detect when a client should stop waiting, and maintain its connections.
 
-Rules of the file: the last owner of a range is never declared failed, so what
-was ordered for it before it died is told neither stable nor lost. What the
-client can know is who keeps silent. An answer is owed from the moment a process
-is asked for a sign of life, or from the end of its session; who owes it for long
-is *silent* until it is heard again. A session alone is no sign of life: one that
-begins is given as long as any other, but not again and again. Messages that were submitted as long ago and
-are not stable while somebody is silent are *hopeless*, whoever it is: the client
-does not know who owns what, and nobody waits for the dead where there is another
-owner. A client that hears nobody is cut off itself, most likely, and is more
-patient; once it is back, everybody else has as long to come back too.
-
-Peers with which a client wants sessions: who they are, whom to try again, and when.
-
-Rules of the file: a client is told by the pings of supers which supers and storage
-processes there are. Supers follow the order, some later than others: a storage process is
-wanted as long as any super that has spoken names it.
-
-Whether a client may still hope that its operations are ordered.
-
-Rules of the file: hope ends when every router with a session says that it has
-long known no leader with a majority, or when no router has been reached for as
-long; it returns with the first sign to the contrary. A router that has not said
-so is hoped for as long as its session lasts and *some* such router speaks, as a
-leader does all the time: one that hangs keeps its session and says nothing.
-Silence is counted from look to look, and no more of it than lies between two
-looks that come when they should, so that a pause of this very process is none.
-Nothing is guessed: of what was sent before, nobody knows.
+`QuorumWatch` monitors the routers, `StorageWatch` the storage processes, and `Reconnector` decides which
+storage processes and supervisors to connect to. Neither watch counts a pause of the client's own process
+against its peers.
 """
 
 from __future__ import annotations
@@ -41,19 +17,14 @@ from crescando.types import ProcessId
 
 
 class QuorumWatch:
-    """What the routers say about their majority.
+    """Decide whether the routers can still order this client's operations.
 
-    Parameters
-    ----------
-    patience_s : float
-        Time without any session after which there is no hope.
-    silence_s : float
-        Time without a word of any router of which there is hope.
+    The quorum counts as lost (`is_lost`, as of the last `poll`) in three cases, until a sign to the contrary:
 
-    Attributes
-    ----------
-    is_lost : bool
-        As of the last `look`.
+    - Every connected router reports that it has long known no leader with a majority.
+    - No router has been connected for `unreachable_s`.
+    - No router that may know a leader has sent anything for `silence_s`. A leader sends continually, whereas
+      a router that hangs keeps its connection and reports nothing.
     """
 
     def __init__(self, patience_s: float, silence_s: float) -> None:
@@ -67,35 +38,31 @@ class QuorumWatch:
         self._is_asked = False
 
     def on_connected(self, router: ProcessId) -> None:
-        """Take a router for hopeful until it says otherwise."""
+        """Assume that the router has a quorum until it reports otherwise."""
         self._says_there[router] = True
         self._silent_s = 0.0
 
     def on_disconnected(self, router: ProcessId) -> None:
-        """Forget what a router has said."""
+        """Discard the router's report."""
         self._says_there.pop(router, None)
 
     def on_quorum(self, router: ProcessId, *, is_there: bool) -> None:
-        """Hear whether a router knows of a leader with a majority."""
+        """Record whether a router knows a leader with a majority."""
         if router in self._says_there:
             self._says_there[router] = is_there
             self.hear(router)
 
     def hear(self, router: ProcessId) -> None:
-        """Take any word of a router that may know a leader for a sign of one."""
+        """Treat any message from a router that may know a leader as evidence of one."""
         if self._says_there.get(router):
             self._silent_s = 0.0
 
     def look(self, now_s: float, *, is_asked: bool = True, is_member: bool = True) -> bool:
-        """Give whether there is no hope any more.
+        """Update and return `is_lost`.
 
-        Parameters
-        ----------
-        now_s : float
-        is_asked : bool
-            Whether anybody waits: else nothing need be known before the next look.
-        is_member : bool
-            Whether a leader keeps speaking to this client.
+        Polls are scheduled only while requests are pending (`has_pending`). Silence counts only while
+        `is_member`, since a leader sends nothing to an expelled client, and for at most one poll interval per
+        call.
         """
         self._is_asked = is_asked
         if is_member:
@@ -117,12 +84,12 @@ class QuorumWatch:
 
     @property
     def _look_s(self) -> float:
-        """How often to look while silence is counted."""
+        """The interval between polls while requests are pending."""
         return self.silence_s / 4
 
     @property
     def wake_at_s(self) -> float | None:
-        """When to look again if nothing happens before, and anybody waits."""
+        """The time of the next poll, if one is needed."""
         if self.is_lost:
             return None
         if self._alone_since_s is None:
@@ -131,11 +98,11 @@ class QuorumWatch:
 
     @property
     def hopeless(self) -> NoQuorumError | None:
-        """Why nothing can be ordered now, if there is no hope."""
+        """The error for new requests while the quorum is lost, else None."""
         return self.error("no") if self.is_lost else None
 
     def error(self, applied: Literal["no", "unknown"]) -> NoQuorumError:
-        """Give the error that says so, for an operation that had this effect."""
+        """Return the error for a lost quorum; `applied` says whether the operation took effect."""
         if any(self._says_there.values()):
             reason = f"no router that may know the leader has responded for {self.silence_s:g} s"
         elif self._says_there:
@@ -147,28 +114,35 @@ class QuorumWatch:
 
 
 LOOKS = 4
-"""How often the processes are looked after while one may become silent."""
+"""The number of polls per timeout period of `StorageWatch`."""
 
 
 class Contact:
-    """What a client hears of the storage processes.
+    """Detect unresponsive storage processes, and time out the messages that may be waiting for them.
+
+    The last replica of a range is never declared failed, so if it dies, the routers report its messages
+    neither stable nor lost. The client does not know which messages those are. It therefore expires all
+    messages that have been unstable for a timeout period while any storage process is unresponsive.
+
+    A process owes a reply from the moment it is pinged or disconnects. A new connection restarts its timeout,
+    but only once until it sends a message.
 
     Parameters
     ----------
-    processes : iterable of ProcessId
-    patience_s : float
-        How long an answer may be owed while others can be heard.
+    timeout_s : float
+        How long a reply may be owed while other processes respond.
     alone_s : float
-        How long, if nobody is heard, whatever sessions there seem to be.
+        The longer timeout while none responds, since the client itself is probably partitioned. When one
+        responds again, the timeouts of all others restart.
 
     Attributes
     ----------
-    silent : frozenset of ProcessId
-        As of the last look, less those that were heard since.
-    hopeless : int
-        Messages below this number will not become stable, it seems.
+    unresponsive : frozenset of ProcessId
+        The processes that were overdue at the last poll and have not responded since.
+    expired_below : int
+        Unstable messages with lower numbers have timed out.
     wake_at_s : float or None
-        When to look next; None while nothing waits.
+        The time of the next poll; None while stopped.
     """
 
     def __init__(self, processes: Iterable[ProcessId], patience_s: float, alone_s: float) -> None:
@@ -180,24 +154,24 @@ class Contact:
         self._owed_s: dict[ProcessId, float | None] = dict.fromkeys(processes)
         self._open: set[ProcessId] = set()
         self._mute: set[ProcessId] = set()
-        """Those with a session since they were heard last."""
+        """The processes that have connected but sent nothing since."""
         self._is_alone = False
         self._marks: deque[tuple[float, int]] = deque()
-        """When a look found which number to be the next."""
+        """The time and the next message number at each recent poll, from which a message's age follows."""
 
     def meet(self, process: ProcessId) -> None:
-        """Learn that there is one more."""
+        """Start monitoring a process."""
         self._owed_s.setdefault(process, None)
 
     def forget(self, process: ProcessId) -> None:
-        """Learn that there is one no more: nobody waits for it."""
+        """Stop monitoring a process that has left the cluster."""
         self._owed_s.pop(process, None)
         self._open.discard(process)
         self._mute.discard(process)
         self.silent -= {process}
 
     def on_connected(self, process: ProcessId, now_s: float) -> None:
-        """Learn that a session has begun."""
+        """Restart the process's timeout, unless an earlier connection already did and it has sent nothing."""
         if process not in self._owed_s:
             return
         self._open.add(process)
@@ -207,13 +181,13 @@ class Contact:
             self.silent -= {process}
 
     def on_disconnected(self, process: ProcessId, now_s: float) -> None:
-        """Learn that a session has ended."""
+        """Start the process's timeout, unless it is running."""
         self._open.discard(process)
         if process in self._owed_s and self._owed_s[process] is None:
             self._owed_s[process] = now_s
 
     def hear(self, process: ProcessId, now_s: float) -> None:
-        """Take any message for a sign of life."""
+        """Treat any message as proof that the process is alive."""
         if self._owed_s.get(process) is not None:
             if self._is_alone or self._hears_nobody:
                 self._restart(now_s)
@@ -222,18 +196,18 @@ class Contact:
             self.silent -= {process}
 
     def rest(self) -> None:
-        """Look after nobody, since nothing waits."""
+        """Stop polling, because nothing is pending."""
         if self.wake_at_s is not None:
             self._marks.clear()
             self.wake_at_s, self.hopeless = None, 0
 
     def look(self, now_s: float, next_number: int) -> list[ProcessId]:
-        """Judge, if it is time; gives the processes to ask for a sign of life."""
+        """Check the timeouts if a poll is due, and return the processes to ping."""
         pause_s = self.patience_s / LOOKS
         if self.wake_at_s is not None and now_s < self.wake_at_s:
             return []
         if self.wake_at_s is None or now_s > self.wake_at_s + pause_s:
-            # Nobody was asked, or this very process stood still; nobody else is to blame for that.
+            # Polling was stopped or this process was paused, so the silence is not the peers' fault.
             self._restart(now_s)
         self.wake_at_s = now_s + pause_s
         self._is_alone = all(
@@ -241,7 +215,7 @@ class Contact:
         )
         patience_s = self.alone_s if self._is_alone or self._hears_nobody else self.patience_s
         self._marks.append((now_s, next_number))
-        # As many as the longer patience may ask for.
+        # Keep enough history for the longer timeout.
         while len(self._marks) > 1 and self._marks[1][0] <= now_s - self.alone_s:
             self._marks.popleft()
         self.silent = frozenset(
@@ -261,7 +235,7 @@ class Contact:
         return self._open <= self._mute
 
     def _restart(self, now_s: float) -> None:
-        """Count from now on."""
+        """Restart all running timeouts."""
         self._is_alone = False
         self.silent, self.hopeless = frozenset(), 0
         self._marks.clear()
@@ -271,33 +245,22 @@ class Contact:
 
 
 class Reconnects:
-    """Whom to keep sessions with, beside the routers.
+    """Track the storage processes and supervisors to stay connected to, and schedule reconnection.
 
-    Parameters
-    ----------
-    wanted : iterable of ProcessId
+    Supervisors list both in their pings. Since some supervisors lag behind the log, a storage process is
+    wanted as long as the last ping of any supervisor lists it.
     """
 
     def __init__(self, wanted: Iterable[ProcessId]) -> None:
         self.wanted = dict.fromkeys(wanted)
         self._due_s: dict[ProcessId, float] = {}
         self._named: dict[ProcessId, tuple[ProcessId, ...]] = {}
-        """The storage processes that each super named last."""
+        """The storage processes that each supervisor last listed."""
 
     def hear(
         self, super_: ProcessId, ping: Ping, storages: dict[ProcessId, None], contact: Contact
     ) -> list[ProcessId]:
-        """Learn of a super who there is; gives with whom a session is to be asked for.
-
-        Parameters
-        ----------
-        super_ : ProcessId
-        ping : Ping
-        storages : dict of ProcessId to None
-            The storage processes that are known; brought up to date.
-        contact : Contact
-            Told who is new and who is gone.
-        """
+        """Update the wanted peers, `storages` and `watch` from a ping; return the new peers to connect to."""
         new = self.want(super_.role, ping.supers)
         if not ping.storages:
             return new
@@ -315,7 +278,7 @@ class Reconnects:
     def meet(
         self, named: tuple[ProcessId, ...], storages: dict[ProcessId, None], contact: Contact
     ) -> list[ProcessId]:
-        """Learn of storage processes, whoever names them; gives with whom a session is to be asked for."""
+        """Add the storage processes that are not yet known, and return them."""
         met = [process for process in named if process not in storages]
         for process in met:
             storages[process] = self.wanted[process] = None
@@ -323,7 +286,7 @@ class Reconnects:
         return met
 
     def want(self, role: str, processes: tuple[ProcessId, ...]) -> list[ProcessId]:
-        """Take what processes of a role there are, if any are named; give those that are new."""
+        """Replace the wanted peers of a role, unless `processes` is empty; return the new ones."""
         if not processes:
             return []
         for gone in [peer for peer in self.wanted if peer.role == role and peer not in processes]:
@@ -334,20 +297,20 @@ class Reconnects:
         return new
 
     def lost(self, peer: ProcessId, due_s: float) -> None:
-        """Try a peer again at a time, if it is wanted."""
+        """Schedule a reconnection if the peer is wanted."""
         if peer in self.wanted:
             self._due_s[peer] = due_s
 
     def is_planned(self, peer: ProcessId) -> bool:
-        """Say whether a peer will be tried at some time."""
+        """Return whether a reconnection is scheduled."""
         return peer in self._due_s
 
     def drop(self, peer: ProcessId) -> None:
-        """Try a peer no more: it is there."""
+        """Cancel a scheduled reconnection."""
         self._due_s.pop(peer, None)
 
     def take_due(self, now_s: float) -> list[ProcessId]:
-        """Give whom to try now."""
+        """Remove and return the peers whose reconnection is due."""
         if not self._due_s:
             return []
         due = [peer for peer, due_s in self._due_s.items() if now_s >= due_s]
@@ -357,5 +320,5 @@ class Reconnects:
 
     @property
     def wake_at_s(self) -> float | None:
-        """When the next one is due."""
+        """The time of the next reconnection."""
         return min(self._due_s.values()) if self._due_s else None

@@ -1,21 +1,7 @@
-"""Questions to the owners about operations that lack an outcome.
+"""Acknowledge the outcomes that a client has received, and inquire about those that are missing.
 
-Rules of the file: a question goes to every owner with a session, and is over
-when each of them has answered or lost its session, or has been silent for too
-long; the router that leads is asked with it which owners there are, since there
-may be newer ones than this client knows. What owners promise to answer yet is
-waited for. What nobody promises will not be answered: a read that no reached
-owner holds is given up at once, since it can be sent again; a write only if
-every owner there is has answered that it knows nothing, or after some time of
-asking in vain, since an owner that cannot be reached may know. While nobody at
-all answers it is this process that is cut off, most likely, and more patient.
-Time is counted from question to question, at most `answer_s` for each, so that
-a pause of this very process is hardly any of it.
-
-What a client lets the owners forget: outcomes that have arrived, and reads that nobody waits for.
-
-Rules of the file: only reads are called off; a write that was handed over happens. Whatever
-the owners do with what they are told here changes no other answer.
+Replicas keep a write's outcome until `Acknowledger` releases it, so that `Inquiries` can recover it if the
+reporting replica fails.
 """
 
 from __future__ import annotations
@@ -35,19 +21,17 @@ from crescando.scopes import subtract
 from crescando.types import KeyRange, ProcessId
 
 ANSWERED_STEP = 256
-"""Owners are told when so many more outcomes have arrived, or all."""
+"""Outcomes are acknowledged after this many, or when the client becomes idle."""
 
 ANSWERED_S = 0.05
-"""Minimum interval between such reports of an idle client, which otherwise follow every blocking call."""
+"""Minimum interval between an idle client's acknowledgements, which would otherwise follow every call."""
 
 
 class Receipts:
-    """What one client has told its owners that they may forget.
+    """Report to the replicas what they may discard: outcomes that have arrived, and cancelled reads.
 
-    Attributes
-    ----------
-    answered : int
-        Every outcome up to this number has arrived, and the owners know.
+    Only reads can be cancelled; a write always proceeds. These reports affect no other result. All outcomes
+    up to number `acknowledged` have been acknowledged.
     """
 
     def __init__(self) -> None:
@@ -58,12 +42,12 @@ class Receipts:
         self._numbers: list[int] = []
 
     def cancel(self, tokens: Iterable[int]) -> None:
-        """Call off reads, by what the user calls them; others than reads are left alone."""
+        """Mark tokens for cancellation at the next flush."""
         self._tokens.update(tokens)
 
     @property
     def has_cancelled(self) -> bool:
-        """Whether something was called off since the last turn."""
+        """Whether any cancellation is pending."""
         return bool(self._tokens)
 
     def take_cancelled(
@@ -72,7 +56,7 @@ class Receipts:
         operations: Runs,
         direct: DirectReads,
     ) -> tuple[list[int], list[InFlight]]:
-        """Give what was called off: tokens of what was not sent, which is forgotten, and operations."""
+        """Apply the cancellations; return the tokens of the unsent reads, and the reads in flight to fail."""
         tokens, self._tokens = self._tokens, set()
         unsent = requests.call_off(tokens)
         more, attempts = direct.take_some(tokens)
@@ -81,14 +65,9 @@ class Receipts:
         return unsent + more, sent
 
     def take(self, lowest: int, now_s: float, *, is_idle: bool) -> list[Any]:
-        """Give what to tell every owner now.
+        """Return the messages to send to every replica now.
 
-        Parameters
-        ----------
-        lowest : int
-            Number of the first operation without an outcome.
-        is_idle : bool
-            Whether there is none.
+        `lowest` is the number of the first operation without an outcome; `is_idle` means that there is none.
         """
         messages: list[Any] = []
         if self._numbers:
@@ -103,28 +82,32 @@ class Receipts:
 
 
 PROMISED = 7
-"""An owner that promised to report is asked again after so much longer than one that did not."""
+"""Additional multiples of `inquire_s` to wait before asking again about an outcome that a replica promised.
+"""
 
 
 ASKED_MAX = 256
-"""So many of those that nobody was asked about are at a time, the oldest, as long as nothing tells
-that an outcome is lost: what is only slow is slow for all that come behind."""
+"""Limit on the operations, oldest first, that are newly included in an inquiry while nothing indicates a
+loss. If these are merely slow, so are all later ones.
+"""
 
 
 @dataclass(slots=True)
 class _Inquiry:
-    """One question, and who has not answered it."""
+    """One inquiry and its replies. `promised` holds, by operation, the ranges that replicas will still
+    report.
+    """
 
     waited_s: dict[int, float]
-    """For each operation, how long it had waited since it was last asked about."""
+    """By operation: the time since it became stable or was last inquired about."""
     asked_s: float
     unanswered: set[ProcessId]
     asks_all: bool
-    """Whether every owner there is was asked, and each has answered or still may."""
+    """Whether every replica was asked, and each has replied or still can."""
     is_confirmed: bool = False
-    """Whether a router has told since which owners there are."""
+    """Whether the leader has since listed the current replicas."""
     is_heard: bool = False
-    """Whether anybody has answered."""
+    """Whether any replica has replied."""
     promised: dict[int, list[KeyRange]] = field(default_factory=dict)
     asked: frozenset[ProcessId] = field(init=False)
 
@@ -133,37 +116,31 @@ class _Inquiry:
 
     @property
     def is_over(self) -> bool:
-        """Whether nothing is to be learned any more."""
+        """Whether no further reply is expected."""
         return not self.unanswered and (self.is_confirmed or not self.asks_all)
 
 
 @dataclass(frozen=True, slots=True)
 class GivenUp:
-    """An operation whose outcome nobody who can be asked will tell.
-
-    Attributes
-    ----------
-    operation : InFlight
-    reason : str
-        How that is known.
-    """
+    """An operation whose outcome no reachable replica will report, and the reason for that conclusion."""
 
     operation: InFlight
     reason: str
 
 
 class Inquiries:
-    """The open questions of one client.
+    """Ask the replicas about stable operations that lack an outcome, and decide when to give up.
 
-    Parameters
-    ----------
-    limits : ClientLimits
-        `inquire_s`, `answer_s`, `give_up_s` and `alone_s` are asked for.
+    An inquiry goes to every connected replica, and ends when all have replied or disconnected, or after
+    `answer_s`. The client also asks the leader for the current replicas, since it may not know them all.
 
-    Attributes
-    ----------
-    wake_at_s : float or None
-        When there is something to ask or to give up.
+    Invariants:
+
+    - An operation that a replica promises to report is not given up.
+    - A read that no responding replica holds is given up at once, since it can be resubmitted.
+    - A write is given up only if every replica denies knowing it, or after `give_up_s`, since an unreachable
+      replica may know it. While none responds, the client is probably partitioned and waits for `alone_s`.
+    - Each inquiry counts as at most `answer_s` of waiting, so a pause of this process hardly counts.
     """
 
     def __init__(self, limits: ClientLimits) -> None:
@@ -173,33 +150,33 @@ class Inquiries:
         self._last = 0
         self._is_suspicious = False
         self._is_in_vain = False
-        """Whether an owner last promised nothing."""
+        """Whether the last operation that was checked had no promise, which suggests more losses."""
 
     def suspect(self) -> None:
-        """Ask without delay: answers may have been lost with a session."""
+        """Inquire without delay, because results may have been lost with a connection."""
         self._is_suspicious = True
 
     def expect(self, now_s: float) -> None:
-        """Begin to wait for the outcomes of operations that are stable now."""
+        """Schedule an inquiry for operations that have just become stable."""
         due_s = now_s + self.limits.inquire_s
         if self.wake_at_s is None or due_s < self.wake_at_s:
             self.wake_at_s = due_s
 
     def confirm(self, owners: Collection[ProcessId]) -> None:
-        """Learn from the router that leads which owners there are; asked with each question."""
+        """Record the leader's list of replicas, which shows whether an inquiry reached them all."""
         for inquiry in self._open.values():
             inquiry.asks_all = inquiry.asks_all and inquiry.asked.issuperset(owners)
             inquiry.is_confirmed = True
 
     def end_session(self, owner: ProcessId) -> None:
-        """Expect no answer of an owner any more."""
+        """Stop expecting replies from a replica."""
         for inquiry in self._open.values():
             if owner in inquiry.unanswered:
                 inquiry.unanswered.discard(owner)
                 inquiry.asks_all = False
 
     def on_inquired(self, owner: ProcessId, message: Inquired) -> None:
-        """Note an answer, and what it promises."""
+        """Record a reply and its promises."""
         inquiry = self._open.get(message.inquiry)
         if inquiry is not None:
             inquiry.unanswered.discard(owner)
@@ -215,17 +192,7 @@ class Inquiries:
         *,
         known: Collection[ProcessId],
     ) -> Inquire | None:
-        """Give what to ask every owner now, if anything.
-
-        Parameters
-        ----------
-        operations : Runs
-            All that have no outcome.
-        owners : collection of ProcessId
-            Those with a session.
-        known : collection of ProcessId
-            All owners, including those that cannot be reached.
-        """
+        """Return the inquiry to send now, if any, to the `connected` replicas among the `known` ones."""
         if not operations:
             self.wake_at_s, self._is_suspicious = None, False
             self._open.clear()
@@ -268,7 +235,7 @@ class Inquiries:
         return Inquire(self._last, tuple(waited_s))
 
     def conclude(self, operations: Runs, now_s: float) -> Iterator[GivenUp]:
-        """Close the questions that are over; gives what has no hope, the last number first."""
+        """Close finished inquiries, and yield the lost outcomes of each in descending order of number."""
         if not self._open:
             return
         over = [
@@ -278,7 +245,7 @@ class Inquiries:
         ]
         for key in over:
             inquiry = self._open.pop(key)
-            # What is asked about again is due some time later: look when.
+            # Make `poll` schedule the next inquiry.
             self.wake_at_s = now_s
             for number in sorted(inquiry.waited_s, reverse=True):
                 operation = operations.get(number)
@@ -288,17 +255,17 @@ class Inquiries:
                         yield GivenUp(operation, reason)
 
     def _judge(self, operation: InFlight, inquiry: _Inquiry) -> str:
-        """Give why an operation has no hope after a question; empty while it has some."""
+        """Return the reason to give up an operation after an inquiry, or an empty string to keep waiting."""
         promised = inquiry.promised.get(operation.number)
         is_promised = promised is not None and (
-            # Of a write, an owner reports whatever it owns.
+            # A replica reports a write for all its ranges, so one promise is enough.
             not operation.is_read or not subtract(operation.missing, tuple(sorted(promised)))
         )
         if is_promised:
             operation.waited_s = operation.alone_s = 0.0
             self._is_in_vain = False
-            # It is only slow, and would ask about thousands: its report comes by itself, unless
-            # the session ends, which is noticed.
+            # The replica is only slow, so back off rather than ask about thousands of operations. The result
+            # arrives unless the connection ends, which triggers an inquiry.
             operation.stable_s += PROMISED * self.limits.inquire_s
             return ""
         self._is_in_vain = True

@@ -1,8 +1,8 @@
-"""What the users of a client have asked for and is in no submission yet.
+"""Queue a client's operations until they are packed into a submission.
 
-Rules of the file: what is asked goes in the order of asking, writes and sequential reads into
-submissions, other reads around the order; those of a session see its writes that were asked
-for before them, which is why writes are counted here.
+Writes and sequential reads are submitted in request order. Snapshot and basic reads go to `DirectReads`
+instead, but must see the session's earlier writes. Those may still be queued and have no message number, so
+each such read gets a `WriteBarrier`, which is filled in when the write is submitted.
 """
 
 from __future__ import annotations
@@ -18,18 +18,7 @@ from crescando.roles.client.tracking.records import Asked, Behind, Waiting
 
 
 class Requests:
-    """The requests of one client.
-
-    Parameters
-    ----------
-    direct : DirectReads
-        Is handed the reads that go around the order.
-
-    Attributes
-    ----------
-    last_write : int
-        The number of the last write that was submitted.
-    """
+    """One client's unsubmitted operations. `last_write` is the number of the last submitted write."""
 
     def __init__(self, direct: DirectReads) -> None:
         self._waiting: deque[Asked] = deque()
@@ -38,7 +27,7 @@ class Requests:
         self._encodings: Encodings = {}
         self._n_waiting = self._n_asked = self._n_numbered = 0
         self._unnumbered: dict[int, Behind] = {}
-        """By how many writes had been asked for."""
+        """Barriers whose write is still queued, keyed by the count of writes queued up to that write."""
         self._place: tuple[int, Behind] | None = None
 
     def __len__(self) -> int:
@@ -55,7 +44,7 @@ class Requests:
         self._direct.request(reads.each(), self._behind())
 
     def _behind(self) -> Behind:
-        """Give the place behind the last write; reads between two writes share it."""
+        """Return the barrier after the last queued write. Reads between the same two writes share one."""
         if self._place is None or self._place[0] != self._n_asked:
             is_numbered = self._n_numbered == self._n_asked
             behind = Behind(self.last_write if is_numbered else None)
@@ -70,7 +59,9 @@ class Requests:
         self._waiting.appendleft(reads)
 
     def pack(self, first: int, n_max: int, bytes_max: int) -> tuple[Packing, Run]:
-        """Take what goes into the next submission, as `Packing`; its messages are numbered from `first`."""
+        """Remove the operations of the next submission; return its builder and its batch, numbered from
+        `first`.
+        """
         packing = Packing(self._waiting, n_max, bytes_max, self._encodings)
         run = packing.run(first)
         self._n_waiting -= run.n_open
@@ -87,7 +78,7 @@ class Requests:
         return packing, run
 
     def clear(self) -> list[int]:
-        """Forget what waits; gives what the user calls it."""
+        """Remove all queued operations and return their tokens."""
         tokens = [token for batch in self._waiting for token in batch.tokens]
         self._waiting.clear()
         self._n_waiting = 0
@@ -100,7 +91,7 @@ class Requests:
         return taken
 
     def call_off(self, tokens: Set[int]) -> list[int]:
-        """Forget the reads among some operations, if they wait still; gives what the user calls them."""
+        """Remove the queued reads that have one of the tokens, and return their tokens."""
         unsent: list[int] = []
         left: deque[Asked] = deque()
         for batch in self._waiting:
@@ -118,7 +109,7 @@ class Requests:
         return unsent
 
     def forget_writes(self) -> None:
-        """Have nobody wait for a write that is never submitted."""
+        """Release the reads that wait for queued writes which will never be submitted."""
         for behind in self._unnumbered.values():
             behind.written = self.last_write
         self._unnumbered.clear()

@@ -1,8 +1,7 @@
-"""One data operation on its way, and what is still missing of its outcome.
+"""Collect the partial results of one operation in flight.
 
-An operation is done when every ring range it asked for is covered by exactly
-one answer: scopes prove it, and an answer that covers nothing new is a
-duplicate.
+An operation is complete when the scopes of its results cover its key ranges. A result that covers nothing new
+is a duplicate.
 """
 
 from __future__ import annotations
@@ -23,7 +22,7 @@ from crescando.scopes import subtract
 from crescando.types import KeyRange, Position, Scope
 
 READ = Kind.READ
-"""An enumeration's member costs ten times a global where it is asked for of every operation."""
+"""A global, because looking up an enum member costs ten times as much, once per operation."""
 
 
 class InFlight(msgspec.Struct, eq=False, gc=False):
@@ -32,19 +31,19 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
     Attributes
     ----------
     token : int
-        What the user calls it; a resubmitted read keeps it.
+        The caller's identifier; a resubmitted read keeps it.
     number : int
-        The sequence number of its message.
+        The number of its message; negative for a snapshot or basic read.
     missing : sequence of KeyRange
-        Ring ranges that no answer covers yet; disjoint and ascending.
+        The ranges that no result covers yet; disjoint and ascending.
     stable_s : float
-        When it became stable, or the owners were last asked.
+        When it became stable, or the time from which the next inquiry is scheduled.
     inquiry : int
-        The last inquiry that asked about it.
+        The number of the last inquiry about it.
     waited_s, alone_s : float
-        How long the owners have been asked in vain, some of which answered, or none.
-    places : sequence of (Scope, Position)
-        Where each part of an answer was read, of what is not ordered.
+        Time spent on unsuccessful inquiries to which some replicas replied, and to which none did.
+    positions : sequence of (Scope, Position)
+        For a snapshot or basic read, the log position at which each scope was read.
     """
 
     token: int
@@ -65,25 +64,25 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
 
     @property
     def is_read(self) -> bool:
-        """Whether it changes nothing."""
+        """Whether the operation is a read."""
         return self.request.shape.kind is READ
 
     @property
     def latest(self) -> int:
-        """The highest position of what was answered."""
+        """The highest log position among its results."""
         return max(self.position, *(at for _, at in self.places)) if self.places else self.position
 
     @property
     def is_done(self) -> bool:
-        """Whether its outcome may be told: a write must also be on every correct replica."""
+        """Whether its outcome can be reported. A write must also be stable."""
         return not self.missing and (self.is_read or self.is_stable)
 
     def cover(self, scope: Scope, at: int) -> bool:
-        """Take an answer's scope off what is missing; False if nothing of it was."""
+        """Subtract a result's scope from `missing`; return False if the result is a duplicate."""
         if self.number < 0:
             self.places = (*self.places, (scope, Position(at)))
         if scope == self.missing:
-            # One owner answers all of it; most reads of few rows are answered so.
+            # The common case for small reads: one replica covers everything.
             self.missing, self.position = (), at
             return bool(scope)
         left, fresh = coverage(tuple(self.missing), scope)
@@ -94,7 +93,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
         return True
 
     def count(self, report: Report, arcs: Scope) -> None:
-        """Keep what a write did, range by range."""
+        """Record a write's row counts for those of the ranges that are still missing."""
         left, fresh = coverage(tuple(self.missing), arcs)
         if fresh:
             self.missing, self.position = left, report.position
@@ -104,23 +103,20 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
             self.counts = (*self.counts, *counts) if self.counts else counts
 
     def take(self, answers: Sequence[Any]) -> None:
-        """Keep what was answered for a scope."""
+        """Store the pages of a read's result for one scope."""
         if type(answers[0]) is Groups:
             self.groups = *self.groups, *answers
         else:
             self.pieces = *self.pieces, *answers
 
     def outcome(self) -> ReadOutcome | WriteOutcome:
-        """Give the outcome of an operation that is done.
+        """Return the outcome of a complete operation.
 
-        Raises
-        ------
-        ReadFailedError
-            If an answer was a failure: that of the smallest key, whoever told it.
+        If any scope failed, raise `ReadFailedError` for the smallest key, whichever replica reported it.
         """
         at, places = Position(self.position), tuple(self.places)
         if places and len({place for _, place in places}) > 1:
-            # What lies before all of them is in every part.
+            # Every part reflects at least the writes up to the lowest position.
             at = min(place for _, place in places)
         else:
             places = ()
@@ -132,7 +128,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
         return WriteOutcome(at, tuple(self.counts))
 
     def completion(self) -> Completion:
-        """Give what to tell of an operation that is done."""
+        """Return the outcome or the error of a complete operation as an event."""
         try:
             return Completion(self.token, outcome=self.outcome())
         except ReadFailedError as error:
@@ -140,7 +136,7 @@ class InFlight(msgspec.Struct, eq=False, gc=False):
 
 
 def coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
-    """Return what remains of `missing` without `arcs`, and those of `arcs` that overlap it."""
+    """Return what remains of `missing` without `ranges`, and those of `ranges` that overlap it."""
     if len(missing) == 1:
         ((low, high),) = missing
         for arc in arcs:
@@ -156,5 +152,5 @@ def _coverage(missing: Scope, arcs: Scope) -> tuple[Scope, Scope]:
 
 
 def _key_order(key: tuple[Any, ...]) -> tuple[tuple[int, Any], ...]:
-    """Order keys whose parts may be missing."""
+    """Return a sort key for a primary key that may contain NULLs, which sort first."""
     return tuple((0, 0) if part is None else (1, part) for part in key)

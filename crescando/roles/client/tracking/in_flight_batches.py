@@ -1,9 +1,8 @@
-"""The data operations of a client that have no outcome yet, submission by submission.
+"""Track a client's operations in flight, one batch per submission.
 
-Rules of the file: what is alike of thousands of operations is kept and told of together. An
-operation gets a record of its own (`InFlight`) when anything but the whole answer of one owner
-comes, or somebody looks at it; everything may be said of a record, and nothing else is known of
-the others than their state.
+To keep the cost per operation low, an operation is normally just a state byte in its batch, and events are
+reported for many at once. It gets an `InFlight` record only when it is looked up individually, for example
+because one result does not complete it. From then on the client core handles it through that record.
 """
 
 from __future__ import annotations
@@ -21,8 +20,9 @@ from crescando.roles.client.tracking.records import Executed, Stable, Waiting
 from crescando.types import FULL_RING, Scope
 
 CLOSED, READ, WRITE, COUNTED, ALONE = range(5)
-"""An operation has its outcome or is forgotten; is a read, or a write, of which nothing is known;
-is a write whose counts are there, so that it lacks only to be stable; has a record."""
+"""Operation states: completed or removed; a read or a write without a result; a write that has its counts but
+is not yet stable; tracked by an `InFlight` record.
+"""
 
 _UNTOUCHED = (READ, WRITE, COUNTED)
 
@@ -32,19 +32,9 @@ _EVERYWHERE = (FULL_RING,)
 
 
 class Run:
-    """The operations of one submission.
+    """The operations of one submission, as parallel sequences; operation i has number ``first + i``.
 
-    Parameters
-    ----------
-    first : int
-        The number of its first message.
-    tokens : sequence of int
-        What the user calls each operation.
-    requests : sequence of Request
-    states : bytearray
-        `READ` or `WRITE` for each.
-    ranges : sequence of Scope
-        The key ranges of each.
+    Each state starts as `READ` or `WRITE`. `stable_s` is when `stable_upto` last advanced.
     """
 
     __slots__ = (
@@ -77,11 +67,11 @@ class Run:
         self.is_stable_upto = first - 1
         self.stable_s = 0.0
         self.outcomes: dict[int, WriteOutcome] = {}
-        """Of writes that lack only to be stable, by place."""
+        """The outcomes of the `COUNTED` writes, by index."""
 
 
 class Runs:
-    """What has no outcome, by number, ascending; as a mapping it gives each a record of its own."""
+    """Operations without an outcome, by ascending number. Looking one up creates its `InFlight` record."""
 
     def __init__(self) -> None:
         self._runs: list[Run] = []
@@ -99,21 +89,21 @@ class Runs:
                     yield run.first + place
 
     def add(self, run: Run) -> None:
-        """Take the operations of a submission, behind all others."""
+        """Add a batch whose numbers follow all earlier ones."""
         self._runs.append(run)
         self._firsts.append(run.first)
         self._n += len(run.states)
 
     def lowest(self, default: int) -> int:
-        """Give the number of the first operation."""
+        """Return the lowest number in flight, or `default` if there is none."""
         for run in self._runs:
             return run.first + len(run.states) - len(run.states.lstrip(_CLOSED))
         return default
 
-    # One by one.
+    # Single operations.
 
     def get(self, number: int) -> InFlight | None:
-        """Give the record of an operation, if it has no outcome."""
+        """Return an operation's record, creating it if necessary; None if it is not in flight."""
         known = self._records.get(number)
         if known is not None:
             return known
@@ -123,16 +113,16 @@ class Runs:
         return self._record(run, number - run.first)
 
     def is_open(self, number: int) -> bool:
-        """Say whether an operation has no outcome."""
+        """Return whether an operation is in flight."""
         run = self._run_of(number)
         return run is not None and run.states[number - run.first] != CLOSED
 
     def known(self, number: int) -> InFlight | None:
-        """Give the record of an operation if it has one."""
+        """Return an operation's record only if it already has one."""
         return self._records.get(number)
 
     def take(self, numbers: Sequence[int]) -> list[Waiting]:
-        """Forget operations that have no outcome; gives what was asked."""
+        """Remove those of the operations that are in flight; return their tokens and requests."""
         taken: list[Waiting] = []
         for number in numbers:
             run = self._run_of(number)
@@ -158,24 +148,24 @@ class Runs:
         self._closed(run, 1)
 
     def values(self) -> list[InFlight]:
-        """Give the record of each operation."""
+        """Return a record for every operation."""
         return [self[number] for number in list(self)]
 
     def tokens(self) -> Iterator[tuple[int, int]]:
-        """Give what the user calls each operation, and its number."""
+        """Yield the token and number of every operation."""
         for run in list(self._runs):
             for place, (token, state) in enumerate(zip(run.tokens, run.states, strict=True)):
                 if state != CLOSED:
                     yield token, run.first + place
 
     def called(self, tokens: Container[int]) -> list[InFlight]:
-        """Give the records of those that the user calls by some names."""
+        """Return the records of the operations that have one of the tokens."""
         return [self[number] for token, number in list(self.tokens()) if token in tokens]
 
     def stable_for(self, patience_s: float, now_s: float, n_max: int | None = None) -> list[InFlight]:
-        """Give the records of those that have one, and of those that are stable for so long.
+        """Create records for the operations that have been stable for `min_age_s`; return all records.
 
-        Of the latter `n_max` at most, the first ones; the others are as if stable from now on.
+        At most `n_max` are created, oldest first. The other operations count as stable from now.
         """
         n_left = len(self) if n_max is None else n_max
         for run in self._runs:
@@ -190,7 +180,7 @@ class Runs:
         return [self._records[number] for number in sorted(self._records)]
 
     def next_stable_s(self) -> float | None:
-        """Give when the first of those without a record became stable."""
+        """Return the earliest `stable_s` of the stable operations without a record."""
         times_s = (
             run.stable_s
             for run in self._runs
@@ -226,17 +216,13 @@ class Runs:
             at = bisect_left(self._firsts, run.first)
             del self._runs[at], self._firsts[at]
 
-    # Many at once.
+    # Batched events.
 
     def on_stable(self, upto: int, now_s: float) -> tuple[list[Stable | Executed], list[InFlight]]:
-        """Learn that everything up to a number is stable.
+        """Mark the operations up to number `upto` as stable.
 
-        Returns
-        -------
-        list of Stable and Executed
-            What is to be told of operations without a record.
-        list of InFlight
-            The records of others that this concerns, to be told by whoever keeps them.
+        Return the events of those without a record, and the records of the others, which the caller must
+        update.
         """
         told: list[Stable | Executed] = []
         records: list[InFlight] = []
@@ -267,7 +253,7 @@ class Runs:
         return told, records
 
     def _by_run(self, numbers: list[int]) -> Iterator[tuple[Run | None, int, int]]:
-        """Split numbers into slices that belong to one run each, or to none."""
+        """Split numbers into slices that belong to one batch each, or to none."""
         start, is_sorted = 0, numbers == sorted(numbers)
         while start < len(numbers):
             run = self._run_of(numbers[start])
@@ -276,15 +262,7 @@ class Runs:
             start = stop
 
     def on_rows(self, rows: Rows | Partials) -> tuple[list[Stable | Executed], list[Answer]]:
-        """Take the results of many reads, none of which has several pages.
-
-        Returns
-        -------
-        list of Stable and Executed
-            The events of the reads that are now complete.
-        list of Answer
-            The results that must be handled one at a time.
-        """
+        """Complete reads from single-page results; return their events and the results left to the caller."""
         numbers, contents = rows.number.tolist(), contents_of(rows)
         is_everywhere = rows.scopes == (_EVERYWHERE,)
         others: list[int] = []
@@ -327,14 +305,8 @@ class Runs:
         return told, [Answer(numbers[at], contents[at].position, contents[at]) for at in others]
 
     def on_written(self, written: Written) -> tuple[list[Executed], list[Report]]:
-        """Take the results of many writes.
-
-        Returns
-        -------
-        list of Executed
-            The events of the writes that are now complete and stable.
-        list of Report
-            The results that must be handled one at a time.
+        """Record the results of writes; return the events of completed ones and the reports left to the
+        caller.
         """
         reports, arcs = list(written.reports()), written.arcs
         others: list[Report] = []

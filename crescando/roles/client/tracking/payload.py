@@ -1,8 +1,8 @@
-"""Requests as the payloads of messages: parameters, and which shapes of the submission they go with.
+"""Encode queued requests into a `Submission`, the columnar batch of messages that a client sends to the
+leader.
 
-Rules of the file: the messages of one submission share their shapes' encodings;
-the writes of a transaction share one message. What is alike of many messages is
-looked at once, and the messages are made column by column.
+Each distinct shape is encoded once per submission. A message's payload holds the shape's index and the
+parameters. All writes of a write batch, or of a transaction's commit, share one message.
 """
 
 from __future__ import annotations
@@ -47,11 +47,14 @@ Encodings = dict[int, tuple[Shape, bytes, bool]]
 ENCODINGS_MAX, ENCODING_BYTES_MAX = 512, 4096
 
 TOGETHER = 256
-"""Requests whose payloads are made at once, though a submission may have room for fewer."""
+"""The number of requests encoded at once, which bounds the work wasted when a submission fills up."""
 
 
 class Spread:
-    """Replica offsets for ever: any spread will do, chance is not needed."""
+    """An endless, deterministic sequence of offsets that spread reads over the replicas.
+
+    It is a linear congruential generator, since the quality of the randomness does not matter.
+    """
 
     def __init__(self, seed: int) -> None:
         self._state = (abs(seed) * 2654435761 + 12345) & 0xFFFFFFFF
@@ -64,7 +67,7 @@ class Spread:
         return self
 
     def take(self, n: int) -> U32:
-        """Give as many at once."""
+        """Return the next `n` offsets."""
         if n <= 32:
             return np.array([next(self) for _ in range(n)], np.uint32)
         factors, terms = _steps(n)
@@ -74,30 +77,17 @@ class Spread:
 
 
 def _steps(n: int) -> tuple[U32, U32]:
-    """Give what leads from one state of a `Spread` to each of the next n."""
+    """Return the multipliers and increments that advance the generator by 1 to `n` steps."""
     factors = np.cumprod(np.full(n, 1664525, np.uint32), dtype=np.uint32)
     powers = np.concatenate((np.ones(1, np.uint32), factors[:-1]))
     return factors, np.uint32(1013904223) * np.cumsum(powers, dtype=np.uint32)
 
 
 class Packing:
-    """Requests on their way into one submission, column by column.
+    """Build one submission from the front of the queue `waiting`, removing the requests that it takes.
 
-    Parameters
-    ----------
-    waiting : deque of Asked
-        Consumed from the front.
-    n_max : int
-        Requests that are taken at most.
-    bytes_max : int
-        With so many bytes of payloads and shapes no more are taken.
-    encodings : dict, optional
-        A cache of encoded shapes, to be passed to each of a client's submissions.
-
-    Attributes
-    ----------
-    tokens, requests : sequence
-        Of the operations taken.
+    It takes at most `n_max` requests, and stops once payloads and shapes reach `bytes_max`. `encodings` is a
+    cache that a client shares between its submissions. `tokens` and `requests` describe the operations taken.
     """
 
     def __init__(
@@ -107,11 +97,11 @@ class Packing:
         self.tokens: list[int] = []
         self._shapes: dict[bytes, int] = {}
         self._headers: dict[int, _Header] = {}
-        """By the identity of the shape, which its requests keep alive."""
+        """By the shape's id, which is not reused while its requests are alive."""
         self._kinds = bytearray()
         self._tables: list[int] = []
         self._growing: list[int] = []
-        """The messages that may add data."""
+        """The indexes of the messages that may add data."""
         self._ranges: list[Scope] = []
         self._payloads: list[bytes] = []
         self._lengths: list[int] = []
@@ -120,7 +110,7 @@ class Packing:
         while waiting and self._room > 0 and (n_left := n_max - len(self.tokens)) > 0:
             tokens, requests = waiting[0].tokens, waiting[0].requests
             is_alike = type(requests) is Alike
-            # A configuration message travels alone, because the log reserves room for it.
+            # A configuration message is submitted alone, because the log reserves room for it.
             if parts and (len(tokens) > n_left or (not is_alike and requests[0].is_config)):
                 break
             n = (self._take_alike if is_alike else self._take_each)(requests[:n_left])
@@ -179,7 +169,7 @@ class Packing:
         return len(kinds) - n_before
 
     def _take_alike(self, requests: Any) -> int:
-        """Like `_take_each`, for an `Alike`, without a `Request` per operation."""
+        """Like `_take_each`, for a `RequestBatch`, without creating a `Request` per operation."""
         code, kind, table, grows = self._header(requests.shape)
         n = 0
         while n < len(requests) and (self._room > 0 or not n):
@@ -260,7 +250,7 @@ class Packing:
 
 
 class _InParts(Sequence[Request]):
-    """Requests that lie in several sequences; few of them are ever looked at."""
+    """A concatenation of request sequences that copies nothing, since few requests are ever looked up."""
 
     __slots__ = ("_ends", "_parts")
 

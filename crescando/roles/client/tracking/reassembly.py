@@ -1,7 +1,7 @@
-"""The answers that results carry, one by one, and long ones put together again.
+"""Split result messages by read, and reassemble results that span several pages.
 
-Rules of the file: the pieces of a long answer come over one session, in order; if
-it ends between them the answer is lost, and what had come of it is forgotten.
+The pages of one result arrive in order over one connection. If it ends between them, the result is lost and
+the pages received so far are discarded.
 """
 
 from __future__ import annotations
@@ -17,17 +17,8 @@ from crescando.types import ProcessId
 
 
 class Answer(msgspec.Struct, frozen=True, gc=False):
-    """What one read is answered, or a part of it.
-
-    Attributes
-    ----------
-    number, position : int
-        Of the read.
-    content : Piece or Groups
-    part : int
-        How many parts came before.
-    has_more : bool
-        Whether parts come after.
+    """One page of one read's result. `part` counts the pages before it, and `has_more` says whether any
+    follow.
     """
 
     number: int
@@ -49,7 +40,7 @@ def contents_of(page: Rows | Partials) -> list[ReadAtOnce | Groups]:
 
 
 def answers_of(page: Rows | Partials) -> Iterator[Answer]:
-    """Yield each read's answer."""
+    """Yield one reply per read. Only the first can have earlier pages, and only the last later ones."""
     numbers = page.number.tolist()
     for index, content in enumerate(contents_of(page)):
         has_more = page.has_more and index == len(numbers) - 1
@@ -57,7 +48,7 @@ def answers_of(page: Rows | Partials) -> Iterator[Answer]:
 
 
 class Parts:
-    """The parts of long answers that have come so far."""
+    """The pages of incomplete results, by sender, read number and log position."""
 
     def __init__(self) -> None:
         self._of: dict[tuple[ProcessId, int, int], list[Piece | Groups]] = {}
@@ -66,13 +57,13 @@ class Parts:
         return len(self._of)
 
     def join(self, process: ProcessId, answer: Answer) -> list[Piece | Groups] | None:
-        """Take one part; gives them all with the last one, in order."""
+        """Add a page; return all pages of the result, in order, if this was the last."""
         if not (self._of or answer.part or answer.has_more):
             return [answer.content]
         key = process, answer.number, answer.position
         known = self._of.pop(key, [])
         if len(known) != answer.part:
-            return None  # Its beginning came over a session that ended.
+            return None  # The earlier pages were discarded when a connection ended.
         known.append(answer.content)
         if not answer.has_more:
             return known
@@ -80,11 +71,11 @@ class Parts:
         return None
 
     def end_session(self, process: ProcessId) -> None:
-        """Forget what a process had begun to answer."""
+        """Discard the incomplete results from a process."""
         for key in [key for key in self._of if key[0] == process]:
             del self._of[key]
 
     def end_read(self, number: int) -> None:
-        """Forget what was answered to a read that has its outcome."""
+        """Discard the incomplete results of a read."""
         for key in [key for key in self._of if key[1] == number]:
             del self._of[key]

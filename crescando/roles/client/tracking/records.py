@@ -1,11 +1,7 @@
-"""What the users of a client ask for, before it is in a submission: alone, or together.
+"""The values that the driver and the client core exchange: batches of requests in, events out.
 
-Rules of the file: what was asked for together stays together as long as it is looked at as a whole; so
-does what many asked for in one turn of their loop.
-
-Which write of its session a read outside the order must see.
-
-What a client process tells the one who asked it for something.
+Requests that were submitted together, or in one iteration of an event loop, stay in one batch for as long as
+possible, and their results are reported in batches too.
 """
 
 from __future__ import annotations
@@ -24,7 +20,7 @@ from crescando.protocol.requests import Alike, Isolation, ReadOutcome, Request, 
 class Completion(msgspec.Struct, frozen=True, gc=False):
     """The failure of a data operation, or the end of any other request.
 
-    Data operations that succeed are reported in batches, as `Stable` and `Executed`. Only `one_by_one` turns
+    Data operations that succeed are reported as `StableBatch` and `ExecutedBatch`. Only `one_by_one` turns
     those into completions, for the simulator.
 
     Attributes
@@ -35,7 +31,6 @@ class Completion(msgspec.Struct, frozen=True, gc=False):
         Whether this only reports that the request is stable.
     outcome : object
         The reply, such as the leader's `ConfigState`.
-    error : Exception or None
     """
 
     token: int
@@ -45,13 +40,13 @@ class Completion(msgspec.Struct, frozen=True, gc=False):
 
 
 class Stable(msgspec.Struct, frozen=True, gc=False):
-    """Some data operations, one at least, are stable."""
+    """Reports that one or more data operations are stable."""
 
     tokens: Sequence[int]
 
 
 class Executed(msgspec.Struct, frozen=True, gc=False):
-    """Some data operations, one at least, have their outcomes."""
+    """Reports the outcomes of one or more data operations."""
 
     tokens: Sequence[int]
     outcomes: Sequence[ReadOutcome | WriteOutcome]
@@ -61,7 +56,7 @@ Told = Completion | Stable | Executed
 
 
 def one_by_one(told: Iterable[Told]) -> Iterator[Completion]:
-    """Give what was told of many, each as if it had been alone."""
+    """Split batched events into one completion per operation."""
     for each in told:
         if isinstance(each, Completion):
             yield each
@@ -75,13 +70,9 @@ def one_by_one(told: Iterable[Told]) -> Iterator[Completion]:
 
 @dataclass(slots=True, eq=False)
 class Behind:
-    """The place of reads among the writes of their session.
+    """The session's last write before some snapshot or basic reads, which they must see.
 
-    Attributes
-    ----------
-    written : int or None
-        The number of the last write that the session had asked for before; 0 without one,
-        None until it has a number.
+    `written` is that write's message number: 0 if there is no such write, and None while it is still queued.
     """
 
     written: int | None
