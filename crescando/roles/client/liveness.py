@@ -1,8 +1,8 @@
 """Detect when a client should stop waiting, and maintain its connections.
 
-`QuorumWatch` monitors the routers, `StorageWatch` the storage processes, and `Reconnector` decides which
-storage processes and supervisors to connect to. Neither watch counts a pause of the client's own process
-against its peers.
+`QuorumWatch` monitors the routers and `StorageWatch` the storage processes. Both discount pauses of the
+client's own process when they measure silence. `Reconnector` decides which storage processes and supervisors
+to connect to.
 """
 
 from __future__ import annotations
