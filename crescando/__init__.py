@@ -98,7 +98,7 @@ __all__ = [
 
 
 def __getattr__(name: str) -> Any:
-    # The composition root pulls in every layer; those who only build statements need none of it.
+    # Imported lazily: these load every layer, which code that only builds statements does not need.
     if name == "open":
         from crescando.cluster.embedded import open as open_store
 

@@ -7,7 +7,7 @@ queue in one of three ways:
 - At the end of the caller's event loop iteration, so that a thousand tasks share one message: `add` with it.
 - When a thread that pipelines operations pauses: `hold`.
 
-A thread that is about to block on a queued operation calls `hurry`, which releases them all.
+A thread that is about to block on a queued operation calls `flush`, which releases them all.
 
 Invariants:
 
@@ -31,7 +31,7 @@ DRAIN_MAX = 1 << 11
 """The loop takes no further batch in one iteration once it has this many operations."""
 
 BACKLOG_MAX = 1 << 14
-"""Queued operations at which `make_room` blocks; enough that the loop never runs dry."""
+"""Queued operations at which `throttle` blocks; enough that the loop never runs dry."""
 
 DEFER_MAX_S = 0.02
 """Longest wait for the end of a caller's event loop iteration; a notebook cell is one long iteration."""
@@ -65,7 +65,7 @@ class SubmissionQueue:
         self._is_scheduled = self._has_timer = self._is_lingering = False
         self._linger: TimerHandle | None = None
         self._caller_loop: AbstractEventLoop | None = None
-        """The application's event loop whose current iteration ends with a call of `hurry`."""
+        """The application's event loop whose current iteration ends with a call of `flush`."""
 
     def add(self, batch: Asked, caller_loop: AbstractEventLoop | None) -> bool:
         """Queue a batch, under the lock; return whether to call `schedule` after releasing it."""

@@ -48,10 +48,12 @@ HOLD_S_MIN = 5.0
 """Work is held at least this long, so that a short session timeout does not fail it during an election."""
 
 ABSENCES_DISOWNED, ABSENCES = 5, 40
-"""Consecutive configurations without this client after which it is replaced. Unless a leader has disowned
-it, it first gets time to reach a router, which reports exact outcomes if it was only expelled."""
+"""Consecutive configurations without this client after which it is replaced: few if a leader has disowned it.
+Otherwise it gets time to reach a router, which reports exact outcomes if it was only expelled.
+"""
 
 LOADS_MAX = 4096
+"""The most loads that a session tracks across reconnections."""
 
 
 @dataclass(slots=True)
@@ -88,8 +90,11 @@ class ReconnectingBackend(LoopBackend):
     ) -> None:
         self._make_core, self._discover = make_core, discover
         self._held: deque[tuple[float, _Work]] = deque()
+        """Unsent work, each item with the time at which it fails."""
         self._draining: dict[FencedClient, Pump] = {}
+        """Replaced client processes that still await outcomes."""
         self._controls: dict[int, _Control] = {}
+        """Started control requests by token, so that unsent ones can be held again."""
         self._starting: _Control | None = None
         self._loads: dict[LoadId, bool] = {}
         """The loads that this session has used, and whether each had ended when it last rejoined."""

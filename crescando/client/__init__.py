@@ -1,8 +1,8 @@
 """The user API.
 
 Entry point: `store.Store`.
-Reading order: store, table, prepared, transaction; a call then passes through expressions, binder and
-execution.
+Reading order: store, table, prepared, write_batch, interactive. A call then passes through expressions,
+binder and execution.
 """
 
 from crescando._moved import old_names

@@ -1,4 +1,4 @@
-"""Serializable transactions, as applications see them."""
+"""The public API of serializable transactions; `client.serializable` implements them."""
 
 from __future__ import annotations
 

@@ -1,4 +1,7 @@
-"""Prepared statements, which are validated once and submitted many times."""
+"""Prepared statements, which are validated once and submitted many times.
+
+Unprepared `Table` calls use the same machinery through `submit_once`, which caches their plans.
+"""
 
 from __future__ import annotations
 
@@ -56,7 +59,7 @@ Build = Callable[[TableSchema], Statement]
 
 
 class _Origin(msgspec.Struct, frozen=True):
-    """How a statement was built, and for which schema."""
+    """The `Rebindable` of an operation: its statement, the schema it was built for, and how to rebuild it."""
 
     desk: Desk
     build: Build
@@ -117,12 +120,12 @@ class BoundOperation(msgspec.Struct, Generic[H], frozen=True, gc=False, eq=False
     origin: _Origin
 
     def __call__(self, catalog: Catalog) -> Request:
-        """Prepare it once more, against a newer catalog."""
+        """Rebuild the request for a newer catalog."""
         return self.statement.again(self.params, catalog)
 
 
 class _Current(msgspec.Struct, Generic[H], frozen=True):
-    """A statement prepared for the table as a catalog has it."""
+    """A prepared statement's plan, valid for one version of the catalog."""
 
     catalog: Catalog
     origin: _Origin
@@ -258,7 +261,7 @@ class _Cached(msgspec.Struct, frozen=True):
     origin: _Origin
     prepared: Prepared
     constants: tuple[Value, ...]
-    """Those written in its SQL strings and options."""
+    """The literals in its SQL strings and options."""
     options: tuple[Any, ...]
     handle: Callable[[Flight], Any]
 
@@ -311,7 +314,7 @@ def _plan(origin: _Origin, n_found: int = 0, options: tuple[Any, ...] = ()) -> _
 def shared_plan(
     desk: Desk, template: Template, schema: TableSchema, n_found: int = 0
 ) -> tuple[Prepared, tuple[Value, ...]]:
-    """Return the plans that templates differing only in constants share, and this template's constants."""
+    """Return the plan shared by templates that differ only in constants, and this template's constants."""
     form, constants = form_of(template)
     key = (id(schema), form)
     prepared = desk.statements.get(key)
@@ -328,7 +331,7 @@ def _request(origin: _Origin, params: Params) -> Request:
     with suppress(StatementError, Uncacheable):
         cached = _plan(origin)
         return cached.prepared.request(params, cached.constants)
-    # Bound as written, it either works or reports the error in the user's own terms.
+    # Bind the statement with its constants in place, so that any error refers to what the user wrote.
     return origin.prepare(origin.statement.template).request(params)
 
 

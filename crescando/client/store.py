@@ -60,7 +60,7 @@ C = TypeVar("C")
 T = TypeVar("T")
 
 CLOSE_TIMEOUT_S = 10.0
-"""How long closing waits for what is on its way, if nobody says otherwise."""
+"""Default time for which `close` waits for operations in flight."""
 
 
 class Session:
@@ -467,7 +467,7 @@ class Session:
         StatementError
             If the table, a column or another argument is invalid. No load is begun.
         """
-        # Sessions keep what they have heard of tables, and this one may have been made anew since.
+        # Refresh the cached catalog, since the table may have been recreated.
         self.table_nowait(table).result(timeout_s)
         return self.begin_load_nowait(
             table, job=job, epoch=epoch, write=write, rule=rule, columns=columns, lease_s=lease_s
@@ -554,7 +554,7 @@ class Session:
     def _schema_of(self, ticket: LoadTicket) -> TableSchema:
         schema = self.table(ticket.table).schema
         if (schema.id, schema.version) != (ticket.table_id, ticket.version):
-            # What this session has heard last may be older than the load.
+            # The cached catalog may be older than the load.
             schema = self.table_nowait(ticket.table).result().schema
         return ticket.schema if ticket.schema is not None and schema.id == ticket.table_id else schema
 
@@ -644,7 +644,7 @@ class Session:
         """Return the number of submitted operations that have not completed."""
         return self._desk.in_flight
 
-    # The end.
+    # Closing.
     def close(self, timeout_s: float = CLOSE_TIMEOUT_S) -> None:
         """Reject new work, wait up to `timeout_s` seconds for operations in flight, and disconnect.
 

@@ -585,7 +585,10 @@ class Table:
         return PreparedStatement(self._desk, self.name, build)
 
     def _may_retry(self, *inputs: object) -> bool:
-        """Refresh the catalog after a statement did not fit it; an event loop must not wait for that."""
+        """Refresh the catalog after a schema error; return whether the call can be repeated with `inputs`.
+
+        An event loop must not block, so there the refresh is only started.
+        """
         if _get_running_loop() is not None:
             self._desk.recheck_catalog()
             return False
@@ -600,7 +603,7 @@ class Table:
         where: Where,
         *options: Any,
     ) -> Any:
-        """Run a read; if it does not fit the cached schema, retry once with the current one."""
+        """Run a read to completion, retrying once after a stale cached schema or an interruption."""
         read = partial(submit_once, self._desk, self.name, params, build, where, None, *options)
         known = self._desk.backend.catalog().get(self.name)
         try:

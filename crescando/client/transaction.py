@@ -1,8 +1,8 @@
 """Write batches: several writes, on any tables, at one log position.
 
 Each write is validated when it is added, and all are sent as one message when the block ends. Reads are
-rejected because that message cannot pause for the client. If a schema has changed in the meantime,
-nothing is applied, and the whole write batch is rebound and resent once.
+rejected because that message cannot pause for the client. If a schema has changed in the meantime, nothing is
+applied, and the whole write batch is rebound and resent.
 """
 
 from __future__ import annotations
@@ -31,17 +31,11 @@ V = TypeVar("V")
 _EMPTY = "it contains no writes"
 
 ROWS_TOGETHER = 8 * ROWS_MAX
-"""Rows that one write batch may insert: every owner executes all of them at once."""
+"""The most rows that a write batch may insert, because each replica executes them all at once."""
 
 
 class Draft(Desk):
-    """A desk that keeps what it is to send until it is told to send all of it as one.
-
-    Parameters
-    ----------
-    home : Desk
-        The session's.
-    """
+    """A dispatcher that buffers writes until `submit` sends them as one operation through the session's."""
 
     def __init__(self, home: Desk) -> None:
         super().__init__(home.backend, home.timeout_s)
@@ -53,22 +47,19 @@ class Draft(Desk):
         self._handles: list[WriteHandle] = []
         self._flight: Flight | None = None
         self._ended = ""
+        """Empty while the block is open; afterwards, the explanation to give if nothing was sent."""
 
     @property
     def home(self) -> Desk:
-        """The session's desk."""
+        """The session's dispatcher."""
         return self._home
 
     @property
     def flight(self) -> Flight:
-        """The one operation that was sent.
+        """The operation that was sent.
 
-        Raises
-        ------
-        StatementError
-            If the block has not ended.
-        RefusedError
-            If nothing was sent, nor will be.
+        Raises `StatementError` before the block ends, and `RefusedError` if it ended without sending
+        anything.
         """
         if self._flight is None:
             if not self._ended:
@@ -80,7 +71,7 @@ class Draft(Desk):
 
     @property
     def number(self) -> int:
-        """The session's number of the operation; 0 if it was not sent."""
+        """The operation's sequence number in its session; 0 if it has not been sent."""
         return 0 if self._flight is None else self._flight.number
 
     @property
@@ -89,7 +80,7 @@ class Draft(Desk):
         return bool(self._ended) if self._flight is None else self._flight.is_done()
 
     def take_handles(self) -> list[WriteHandle]:
-        """Hand over the writes' handles, which refer to this draft in a cycle that is never collected."""
+        """Return and release the writes' handles, which form a reference cycle that the GC does not track."""
         handles, self._handles = self._handles, []
         self._requests, self._sources, self._inputs = [], [], []
         if self._flight is None:
@@ -98,13 +89,13 @@ class Draft(Desk):
         return handles
 
     def handle(self, writes: Sequence[WriteHandle]) -> WriteBatchHandle:
-        """Everything on its way; raises as `flight`, but if there was nothing to send."""
+        """Return the write batch's handle. Raises like `operation`, unless the batch was empty."""
         if self._ended == _EMPTY:
             return WriteBatchHandle(self._home, None, ())
         return WriteBatchHandle(self._home, self.flight, writes)
 
     def check_usable(self) -> None:
-        """Refuse new work on a closed session, and behind the end of the block."""
+        """Raise if the session is closed or the block has ended."""
         self._home.check_usable()
         if self._ended:
             raise StatementError("the write batch's block has ended; begin another one")
@@ -112,13 +103,7 @@ class Draft(Desk):
     def send(
         self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
     ) -> tuple[StepFlight, ...]:
-        """Keep writes for the end of the block.
-
-        Raises
-        ------
-        StatementError
-            For a read, and beyond what one write batch may hold; then none of them is kept.
-        """
+        """Buffer writes. For a read or an exceeded limit, raise `StatementError` and buffer none of them."""
         self.check_usable()
         if any(request.shape.kind is Kind.READ for request in requests):
             raise StatementError(
@@ -139,7 +124,7 @@ class Draft(Desk):
         return tuple(StepFlight(self, first + place) for place in range(len(requests)))
 
     def send_one(self, request: Request, source: Source, inputs: Any) -> Flight:
-        """Note one write."""
+        """Buffer one write."""
         return self.send((request,), (source,), (inputs,))[0]
 
     def hand_out(self, handle: V) -> V:
@@ -149,7 +134,7 @@ class Draft(Desk):
         return handle
 
     def submit(self) -> None:
-        """Send everything as one operation; nothing if there is nothing."""
+        """Send the buffered writes, if any, as one operation."""
         self.check_usable()
         self._ended = _EMPTY
         if self._requests:
@@ -158,13 +143,13 @@ class Draft(Desk):
             self._flight = self._home.send_one(whole, _Writes(self._sources), self._inputs)
 
     def abandon(self, reason: str) -> None:
-        """Send nothing."""
+        """End the write batch without sending it."""
         self._ended = reason
 
 
 @dataclass(frozen=True, slots=True)
 class _Writes:
-    """The `Source` of a write batch."""
+    """The `Rebindable` of a write batch."""
 
     sources: Sequence[Source]
 
@@ -178,35 +163,34 @@ class _Writes:
 
 
 class StepFlight:
-    """One write of a write batch, on its way with the others."""
+    """The `OperationFuture` of one write in a write batch; it waits on the batch's operation."""
 
     __slots__ = ("_draft", "_step")
 
     def __init__(self, draft: Draft, step: int) -> None:
-        # It is no operation of its own: everything is asked of the write batch's.
         self._draft = draft
         self._step = step
 
     @property
     def number(self) -> int:
-        """The session's number of the write batch; 0 before it is sent."""
+        """The write batch's sequence number; 0 before it is sent."""
         return self._draft.number
 
     def is_done(self) -> bool:
-        """Say whether the outcome is known."""
+        """Return whether the outcome is known."""
         return self._draft.is_done
 
     def taken(self) -> None:
-        """Nothing: its outcome is a part of the write batch's."""
+        """Return None: only `outcome_steps` can extract this write's outcome."""
 
     def outcome_steps(self) -> Steps[Any]:
-        """Wait for the write batch; give what this write of it did."""
+        """Wait for the write batch and return this write's part of the outcome."""
         whole: WriteOutcome = yield from self._draft.flight.outcome_steps()
         counts = tuple(count for count in whole.counts if count.step == self._step)
         return WriteOutcome(whole.position, counts)
 
     def stable_steps(self) -> Steps[None]:
-        """Wait until every correct replica has the write batch."""
+        """Wait until every live replica has the write batch."""
         yield from self._draft.flight.stable_steps()
 
 
@@ -284,7 +268,7 @@ Transaction = WriteBatch
 
 
 def together(requests: Sequence[Request]) -> Request:
-    """Give writes as one request, whose ranges are those of all."""
+    """Combine writes into one request that covers all their key ranges."""
     first, *others = requests
     ranges = first.ranges
     for other in others:

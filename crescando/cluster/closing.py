@@ -1,4 +1,4 @@
-"""The end of stores that nobody closes."""
+"""Close the stores that are still open when the interpreter exits."""
 
 from __future__ import annotations
 
@@ -10,11 +10,11 @@ from typing import Protocol, TypeVar
 from crescando.client.store import Store
 
 STALL_S = 3600.0
-"""An exit gives up on pending writes if none of them completes, or fails, for this long."""
+"""At exit, pending writes are abandoned if none completes or fails for this long."""
 
 
 class Ended(Protocol):
-    """What tells when a store is over."""
+    """A cluster that calls `on_shutdown` when it shuts down."""
 
     on_shutdown: Callable[[], object] | None
 

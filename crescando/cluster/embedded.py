@@ -1,7 +1,7 @@
 """Embedded clusters: `open` starts one, and `Cluster` manages it.
 
-All roles run inside the calling process. Their state machines share one event loop in a background
-thread, and the storage processes take turns on the scan threads.
+All roles run inside the calling process. Their state machines share one event loop in a background thread,
+and the storage processes share the scan threads.
 """
 
 from __future__ import annotations
@@ -199,11 +199,11 @@ class Cluster(Administration):
 
     def _status(self) -> ClusterStatus:
         told = super()._status()
-        # Who leads is known here, whoever the administrator's client believes to.
+        # The actual leader is known here; the administrative client's view may be stale.
         return replace(told, lead_router=self._looked_lead)
 
     def _look_around(self) -> None:
-        """Look at everything at once: under load each look waits until the loop comes to it."""
+        """Collect all process states in one call, because each call waits for a possibly busy loop."""
 
         def look() -> None:
             leader = self._processes.leader()
@@ -239,7 +239,7 @@ class Cluster(Administration):
 
         self._loop.call(lambda: self._processes.end(target, "killed"))
 
-    # Processes that come and go.
+    # Membership changes.
 
     def start_storage(self, node: str | None = None, *, timeout_s: float = 10.0) -> ProcessId:
         """Start a standby storage process and wait until it has joined.
@@ -259,7 +259,7 @@ class Cluster(Administration):
         return self._standbys.add("storage", node, timeout_s=timeout_s)
 
     def start_super(self, node: str | None = None, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a super and wait until it has joined; see `start_storage`."""
+        """Start a supervisor and wait until it has joined; see `start_storage`."""
         return self._standbys.add("super", node, timeout_s=timeout_s)
 
     def routers(self) -> tuple[ProcessId, ...]:
@@ -337,7 +337,7 @@ class Cluster(Administration):
             }
         return found
 
-    # The end.
+    # Checkpoints and shutdown.
 
     def checkpoint(self, timeout_s: float = 600.0) -> None:
         """Write a checkpoint and trim the log now, while the store continues to serve.
@@ -396,7 +396,7 @@ class Cluster(Administration):
 
 
 def describe(spec: ClusterSpec, path: Path | None = None) -> str:
-    """Say what a cluster is made of, in one line."""
+    """Return a one-line description of a cluster."""
 
     counts = (
         (spec.routers, "router", "routers"),
@@ -421,7 +421,7 @@ def _check_labelled_nodes(spec: ClusterSpec) -> None:
         )
 
 
-def open(  # The verb that users know.
+def open(  # Shadows the built-in, like `gzip.open`.
     path: str | os.PathLike[str] | None = None,
     *,
     sync: str | None = None,

@@ -67,22 +67,22 @@ logger = logging.getLogger(__name__)
 C = TypeVar("C", bound=Client)
 
 LOOK_AGAIN_S = 0.2
-"""Pause before the addresses are tried again, while none answers."""
+"""Pause between attempts to discover the cluster or to change the router group."""
 
 REFRESH_S = 1.0
-"""How often the cluster may be asked where a process is that nobody knows."""
+"""Minimum interval between the refreshes that an unknown process address triggers."""
 
 ROUTERS_S = 20.0
-"""How long a change of the routers may take."""
+"""Default timeout of a change of the router group."""
 
 STATUS_S = 2.0
-"""How long a status waits for a node that hangs: nobody waits for long for one at a glance."""
+"""Timeout per node of a status request; short, so that a hung node does not delay the report."""
 
 SILENT_S = 0.5
-"""How long a node is waited for that did not answer the last time."""
+"""Timeout for a node that did not respond to the previous request."""
 
 CONNECT_S = 10.0
-"""How long a cluster is looked for, if nobody says otherwise."""
+"""Default timeout for discovering a cluster."""
 
 
 class RemoteCluster(Administration):
@@ -164,16 +164,16 @@ class RemoteCluster(Administration):
         return Components(**{each.kind: each for each in self._described.plugins})
 
     def _next_process(self) -> ProcessId:
-        # Many programs may use one certificate; nobody counts their processes.
+        # Many programs may share a certificate, so the incarnation is random instead of counted.
         return ProcessId("client", self._node, 1 + secrets.randbits(52))
 
     def _run(self, coroutine: Any) -> Future[Any]:
         return asyncio.run_coroutine_threadsafe(coroutine, self._loop.loop)
 
-    # Finding the cluster; in the loop's thread.
+    # Discovery, in the loop's thread.
 
     async def _find(self, timeout_s: float) -> Described:
-        """Ask the entries who is there, and those for everybody else."""
+        """Try the entry addresses until one yields the cluster's description."""
         deadline_s = time.monotonic() + timeout_s
         while True:
             faults, refusals = [], []
@@ -183,7 +183,7 @@ class RemoteCluster(Administration):
                 except SessionRefusedError as error:
                     refusals.append(error)
                     faults.append(f"{address[0]}:{address[1]}: {error.reason}")
-            # One address may be somebody else's by now; if none is of any use, waiting helps nobody.
+            # An address may have been reassigned, so give up early only if all refuse permanently.
             if all(error.is_permanent for error in refusals):
                 raise refusals[0]
             if time.monotonic() > deadline_s:
@@ -209,7 +209,7 @@ class RemoteCluster(Administration):
         return self._described
 
     async def _refresh(self) -> bool:
-        """Learn from any node who the routers are and where everybody is; says whether it did."""
+        """Fetch the routers and process addresses from any node; return whether this succeeded."""
         waiting = [*self._nodes, *self._router_nodes(self._book.places())]
         asked = set(waiting)
         while waiting:
@@ -226,7 +226,7 @@ class RemoteCluster(Administration):
 
     def _router_nodes(self, places: Iterable[Place]) -> list[ProcessId]:
         nodes = [node_of(place.node) for place in places if place.role == "router"]
-        # In a server's one process there is one node for all of them, which has been asked.
+        # Skip unknown nodes: an embedded server hosts all its routers in the one node already queried.
         return [node for node in nodes if node not in self._nodes and self._book.locate(node) is not None]
 
     def _locate(self, process: ProcessId) -> Address | None:
@@ -245,7 +245,7 @@ class RemoteCluster(Administration):
         With ``reconnects=False`` the session keeps one client identity and ends when that is expelled.
         """
         if self._backends:
-            # Much may have changed since the first one was started.
+            # The cluster may have changed since the first session started.
             with suppress(TimeoutError):
                 self._run(self._refresh()).result(REFRESH_S)
         key = object()
@@ -440,7 +440,7 @@ class RemoteCluster(Administration):
             }
         return found
 
-    # The end.
+    # Shutdown.
 
     def shutdown(self, timeout_s: float) -> None:
         """Close all connections and stop the background thread. The cluster keeps running."""
@@ -469,12 +469,12 @@ class RemoteCluster(Administration):
 
 
 def _name_of(node: str) -> str:
-    """Give the name of a router, be it written as ``r4`` or ``router/r4``."""
+    """Return the node name of a router written as ``r4`` or ``router/r4``."""
     return node.removeprefix("router/")
 
 
 def _chosen(node: str, known: list[ProcessId], *, is_added: bool) -> ProcessId:
-    """Give the newest life of a router."""
+    """Return the latest incarnation of a router; `is_added` selects the error message."""
     found = [process for process in known if process.node == node]
     if not found:
         names = ", ".join(sorted({process.node for process in known}))
@@ -567,13 +567,7 @@ async def connect_async(
 
 
 def parse_url(url: str) -> tuple[tuple[str, int], ...]:
-    """Give the addresses of a URL.
-
-    Raises
-    ------
-    SpecError
-        If it is none.
-    """
+    """Return the addresses in a cluster URL; raise `SpecError` if it is invalid."""
     if not isinstance(url, str) or not url.startswith(SCHEME):
         raise SpecError(f"a cluster URL must have the form {SCHEME}host:port,host:port, not {url!r}")
     return tuple(

@@ -1,7 +1,7 @@
-"""The ordering group of an embedded cluster: routers that come, go and return.
+"""Add, remove and restart the routers of an embedded cluster.
 
-Changes are asked of the router that leads, and waited for from outside the
-loop; the group itself agrees on them (`consensus.membership`).
+A change is proposed to the leader and decided by consensus (`consensus.membership`). The calling thread polls
+until it has taken effect.
 """
 
 from __future__ import annotations
@@ -22,20 +22,11 @@ from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
 ROUTERS_POLL_S = 0.01
-"""Spacing of looks at the routers while they change."""
+"""Polling interval during a membership change."""
 
 
 class RouterGroup:
-    """The routers of one embedded cluster.
-
-    Parameters
-    ----------
-    processes : Processes
-    assembly : Assembly
-    loop : LoopThread
-    seed : int or None
-        Of election jitter; None: not fixed.
-    """
+    """The routers of one embedded cluster. `seed` fixes their election jitter; None leaves it random."""
 
     def __init__(self, processes: Processes, assembly: Assembly, loop: LoopThread, seed: int | None) -> None:
         self._processes = processes
@@ -51,13 +42,13 @@ class RouterGroup:
 
         def ended() -> None:
             if core.broadcast.is_dismissed and me not in self._dismissed:
-                # It was taken for dead. What it knew is of no use; its node may serve again.
+                # Removed because it was presumed dead, not on request: restart it with empty state.
                 self.start(self._processes.next_incarnation(me))
 
         self._processes.run(core, ended=ended)
 
     def present(self) -> tuple[ProcessId, ...]:
-        """Give the members, as the newest change makes them; called in the loop's thread."""
+        """Return the members after the latest change; called in the loop's thread."""
         newest = max(
             (router.broadcast.membership for router in self._processes.running_routers()),
             key=lambda membership: membership.number,
@@ -66,14 +57,9 @@ class RouterGroup:
         return self._assembly.names.routers if newest is None else newest.members
 
     def add(self, *, timeout_s: float = 10.0) -> ProcessId:
-        """Let the ordering group grow by a new router; returns when it is a member.
+        """Start a new router and wait until it is a member.
 
-        Raises
-        ------
-        CrescandoError
-            If the routers refuse.
-        DeadlineError
-            If it takes longer than `timeout_s`; the router stands by then.
+        Raises `CrescandoError` if the routers refuse. After a `DeadlineError` it keeps running as a standby.
         """
 
         def start() -> ProcessId:
@@ -94,16 +80,9 @@ class RouterGroup:
         return router
 
     def remove(self, process: ProcessId | str, *, timeout_s: float = 10.0) -> None:
-        """Let the ordering group shrink by a router, alive or dead; returns when it has left and stopped.
+        """Remove a running or failed router, and wait until it has left and stopped.
 
-        Raises
-        ------
-        SpecError
-            If there is no such router.
-        CrescandoError
-            If the routers refuse: it is the last one, or too few would be left alive.
-        DeadlineError
-            If it takes longer than `timeout_s`.
+        Raises `CrescandoError` if it is the last router, or too few running ones would remain.
         """
         router = self._processes.identify(process)
         if router.role != "router":
@@ -114,29 +93,20 @@ class RouterGroup:
         try:
             self._change(timeout_s, remove=router)
         except DeadlineError:
-            # It may be removed yet.
+            # The removal may still happen, so it must not trigger a restart.
             raise
         except CrescandoError:
             self._dismissed.discard(router)
             raise
-        # It answers until it is not needed any more, and then stops by itself.
+        # A removed router keeps responding until it is no longer needed, and then stops by itself.
         while self._processes[router].is_running and time.monotonic() < deadline_s:
             time.sleep(ROUTERS_POLL_S)
 
     def restart(self, process: ProcessId | str, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a router's node again, as a new incarnation; returns when it is a member.
+        """Restart a router as a new incarnation and wait until that has replaced the old one.
 
-        What the former incarnation promised and knew is gone with it: the new one
-        joins as a member of its own and replaces the former.
-
-        Raises
-        ------
-        SpecError
-            If there is no such router.
-        CrescandoError
-            If it runs, and no majority would be left without it.
-        DeadlineError
-            If it takes longer than `timeout_s`.
+        The old incarnation's promises and log are lost, so the new one joins as a different member. Raises
+        `CrescandoError` if stopping the old one would leave no majority.
         """
         former = self._processes.identify(process)
         if former.role != "router":
@@ -183,10 +153,10 @@ class RouterGroup:
         self._await(deadline_s - time.monotonic(), is_done)
 
     def _await(self, timeout_s: float, is_done: Callable[[tuple[ProcessId, ...]], bool]) -> None:
-        """Wait until the membership in force is as it should be, and can do without the one before.
+        """Wait until the membership satisfies `is_done` and no longer depends on the previous one.
 
-        That one decides the instances before it came into force: until a majority of the
-        new members has learned them, nobody of it may be killed in good conscience.
+        The previous membership decided the earlier instances, so its members must not be stopped until a
+        majority of the new one has learned them.
         """
         deadline_s = time.monotonic() + timeout_s
 

@@ -1,9 +1,7 @@
-"""Storage and super processes of an embedded cluster that come later, and return.
+"""Start and restart the storage processes and supervisors of an embedded cluster.
 
-A process that starts later joins by its own first message and is told the
-configuration after it; a storage process then stands by until a change of the
-keyspace gives it a part of the ring. One that was taken for dead and lives has
-lost its place: its node serves again, under a new name.
+A process that starts after the cluster joins with its first message, and receives the configuration at that
+log position. A storage process is then a standby until a move assigns it key ranges.
 """
 
 from __future__ import annotations
@@ -25,23 +23,17 @@ from crescando.runtime.loop import LoopThread
 from crescando.types import ProcessId
 
 LETTERS = {"storage": "s", "super": "u"}
-"""With what the names of nodes begin, by role."""
+"""The prefix of generated node names, by role."""
 
 JOIN_POLL_S = 0.01
-"""Spacing of looks whether a process has joined."""
+"""Polling interval while a process joins."""
 
 
 class Standbys:
-    """Starts the storage and super processes of one embedded cluster.
+    """Starts the storage processes and supervisors of one embedded cluster.
 
-    Parameters
-    ----------
-    processes : Processes
-    assembly : Assembly
-    loop : LoopThread
-    routers : RouterGroup
-    make_engine : callable
-        Returns an empty engine for the named node.
+    `make_engine` returns an empty engine for a node name. If the store is durable, `stored` supplies the
+    engines instead, together with their journals.
     """
 
     def __init__(
@@ -61,41 +53,29 @@ class Standbys:
         self._stored = stored
 
     def start(self, me: ProcessId) -> None:
-        """Start a process: one of the first, or one that joins. Called in the loop's thread."""
+        """Start an initial or joining process; called in the loop's thread."""
         routers = self._routers.present()
         core: Storage | Super[StoreConfig]
         engine: Engine | None = None
         if me.role == "storage":
             engine, journal = self._stored.storage(me) if self._stored else (self._make_engine(me.node), None)
             core = self._assembly.storage(me, routers, journal)
-            # A ring member begins with its share, whoever joins with nothing.
+            # An initial ring member owns its ranges from the start; a joining process owns none.
             engine.set_arcs(self._assembly.config.owned_arcs(me))
         else:
             core = self._assembly.super_(me, routers)
 
         def ended() -> None:
             if core.following.is_expelled and not core.following.is_leaving:
-                # It was taken for dead. What it knew is of no use; its node may serve again.
+                # Expelled because it was presumed dead, not on request: restart it with empty state.
                 self.start(self._processes.next_incarnation(me))
 
         self._processes.run(core, engine, ended=ended)
 
     def add(self, role: str, node: str | None = None, *, timeout_s: float = 10.0) -> ProcessId:
-        """Start a process that joins; returns when it is a member.
+        """Start a process of the role ``storage`` or ``super`` and wait until it has joined.
 
-        Parameters
-        ----------
-        role : str
-            ``storage`` or ``super``.
-        node : str, optional
-            A new one, or one whose process has ended; the next free name by default.
-
-        Raises
-        ------
-        SpecError
-            If a process of that name runs.
-        DeadlineError
-            If it takes longer than `timeout_s`; it may join yet.
+        See `Cluster.start_storage` for the arguments and errors.
         """
 
         def start() -> ProcessId:

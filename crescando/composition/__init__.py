@@ -1,5 +1,4 @@
-"""The composition root, and the adapters that host cores in an event loop.
+"""The composition root: selects implementations, builds process cores and hosts them on an event loop.
 
-Entry point: `components.Components` and `assembly.Assembly`.
-Reading order: components, assembly, hosting.
+Reading order: components, assembly, hosting, durable.
 """

@@ -1,4 +1,4 @@
-"""Build the process cores of a cluster, alike for embedded stores, nodes and the simulator."""
+"""Build a cluster's process cores, in the same way for embedded stores, nodes and the simulator."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ BroadcastFactory = Callable[[ProcessId, Membership, random.Random], AtomicBroadc
 
 @dataclass(frozen=True, slots=True)
 class Names:
-    """The processes a cluster begins with."""
+    """The identities of a cluster's initial processes."""
 
     routers: tuple[ProcessId, ...]
     storages: tuple[ProcessId, ...]
@@ -42,7 +42,7 @@ class Names:
 
     @classmethod
     def of(cls, spec: ClusterSpec) -> Names:
-        """Name the processes of a spec: r1, s1, u1, …"""
+        """Name the processes of a spec: r1 (router), s1 (storage), u1 (supervisor), and so on."""
 
         def named(role: str, letter: str, first: int, n: int) -> tuple[ProcessId, ...]:
             return tuple(ProcessId(role, f"{letter}{i}", 1) for i in range(first, first + n))
@@ -58,18 +58,18 @@ class Names:
 class Assembly:
     """Builds the cores of one cluster.
 
+    The methods' `routers` argument lists the current routers, if they differ from the initial ones.
+
     Parameters
     ----------
-    spec : ClusterSpec
     config : StoreConfig, optional
-        The configuration to begin with; the routing plug-in founds one by default.
+        The initial configuration. By default the routing plug-in creates one.
     multicast, broadcast : callable, optional
-        Replace the two layers, for example to record their traffic.
+        Replacements for these layers, for example to record their traffic.
+    epoch : int
+        The cluster epoch, incremented when a cluster restarts after losing a majority of its routers.
     learned : int
         The last consensus instance of recovered data.
-    epoch : int
-        The cluster epoch: one more each time a cluster is begun anew after it lost
-        a majority of its routers.
     """
 
     def __init__(
@@ -101,13 +101,7 @@ class Assembly:
         *,
         routers: tuple[ProcessId, ...] = (),
     ) -> Router[Any]:
-        """Give a router process's core.
-
-        Parameters
-        ----------
-        routers : tuple of ProcessId, optional
-            Those that are known to be members, if they are not the first ones any more.
-        """
+        """Return the core of a router."""
         membership = Membership(0, routers or self.names.routers)
         broadcast = self._broadcast(me, membership, rng)
         return make(
@@ -119,14 +113,14 @@ class Assembly:
 
     @property
     def _router_limits(self) -> RouterLimits:
-        # An election that takes its time is not the loss of a majority.
+        # A slow election must not be mistaken for the loss of a majority.
         leaderless_s = max(self.spec.router.leaderless_s, 2 * self.spec.paxos.election_s)
         return replace(self.spec.router, leaderless_s=leaderless_s)
 
     def storage(
         self, me: ProcessId, routers: tuple[ProcessId, ...] = (), journal: Journal | None = None
     ) -> Storage:
-        """Give a storage process's core: of a first ring member, or of one that joins on standby."""
+        """Return the core of a storage process: an initial ring member, or a standby that joins later."""
         return Storage(
             me,
             multicast=self._multicast(me, routers or self.names.routers),
@@ -138,7 +132,7 @@ class Assembly:
         )
 
     def super_(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Super[Any]:
-        """Give a super process's core: of a first one, or of one that joins."""
+        """Return the core of a supervisor."""
         ring: dict[str, Any] = {}
         if isinstance(self.config, Rubberband):
             ring = {"observe": happenings_of, "healer": RingHealer(), "balancer": RingBalancer()}
@@ -154,11 +148,11 @@ class Assembly:
         )
 
     def _first_config(self, me: ProcessId) -> StoreConfig | None:
-        """Give the configuration that a process begins with; whoever joins is told it by the order."""
+        """Return the initial configuration, or None for a process that receives one when it joins."""
         return self.config if self.config.is_member(me) else None
 
     def client(self, me: ProcessId, routers: tuple[ProcessId, ...] = ()) -> Client:
-        """Give a client process's core, which joins by its first message."""
+        """Return the core of a client, which joins with its first message."""
         return make_client(
             Client, me, self.config, routers or self.names.routers, self.spec.client, self._multicast
         )

@@ -1,4 +1,4 @@
-"""The implementations that a cluster is made of. No other module selects one."""
+"""Resolve a cluster's settings to plug-ins and instantiate them. No other module selects one."""
 
 from __future__ import annotations
 
@@ -77,7 +77,7 @@ class Components:
         return codec.encode, codec.decoder_for
 
     def check_client(self) -> None:
-        """Raise `PluginError` unless the routing plug-in, which clients run too, is here in this version."""
+        """Raise `PluginError` unless the cluster's version of the routing plug-in is installed locally."""
         _ = self.routing.factory
 
     def founding(

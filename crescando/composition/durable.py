@@ -1,4 +1,4 @@
-"""Assemble a cluster that continues from stored data."""
+"""Assemble a cluster that resumes from stored data."""
 
 from __future__ import annotations
 
@@ -32,10 +32,10 @@ _log = logging.getLogger(__name__)
 def resumed(
     spec: ClusterSpec, state: State, position: int, nodes: Collection[str], names: Names | None = None
 ) -> Assembly:
-    """Return the assembly of a generation that continues after a log position.
+    """Return the assembly of a cluster that restarts from the state recovered at a log position.
 
-    The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`.
-    `names` are the founding processes, if some of those in `spec` are absent.
+    The stored ring is kept if its replication is unchanged and all its nodes are among `nodes`. `names` are
+    the initial processes, if some of those in `spec` are absent.
     """
     names, components = names or Names.of(spec), Components.of(spec)
     _check_plugins(components, state)
@@ -93,9 +93,9 @@ def _mismatch(stored: Plugin, given: Plugin | None) -> PluginError:
 
 
 class LocalStore:
-    """Recovers a cluster whose storage processes all share one disk.
+    """Recovers an embedded cluster, whose storage processes all share one disk.
 
-    `new_id` identifies the store if the disk is empty.
+    `new_id` becomes the store's id if the disk is empty.
     """
 
     def __init__(

@@ -1,8 +1,10 @@
-"""The processes of one embedded cluster: started, found by name, ended.
+"""Start, look up and stop the cluster processes of one embedded store or node.
 
-All of them share one event loop; slow work goes to the scanning threads and
-comes back into the loop. A brief cycle runs in the loop while those are idle, which saves two thread
-switches. Deferred scans have a thread of their own. Everything here but `identify` is for the loop's thread.
+All of them share one event loop. Scan cycles run in a scan thread and return their results to the loop. While
+that thread is idle, a brief cycle runs in the loop itself, which saves two thread switches. Deferred scans
+have their own thread.
+
+Except for `identify` and `checkpoint`, methods must be called in the loop's thread.
 """
 
 from __future__ import annotations
@@ -38,7 +40,10 @@ from crescando.types import ProcessId
 
 @dataclass(slots=True)
 class Hosted:
-    """A running process: its pump, and what it scans with."""
+    """A process's core, the pump that drives it and, for a storage process, its engine.
+
+    After the process stops, these are None and `reason` says why. `cycle_s` is the total time spent in scans.
+    """
 
     core: ProcessCore | None
     pump: Pump | None
@@ -48,11 +53,11 @@ class Hosted:
 
     @property
     def is_running(self) -> bool:
-        """Whether it takes turns."""
+        """Whether the process has not stopped."""
         return self.pump is not None and self.pump.is_running
 
     def forget(self, reason: str) -> None:
-        """Keep nothing of a process that has ended but why it did: what it held may be large."""
+        """Release the state of a stopped process, which may be large, and record why it stopped."""
         if isinstance(self.core, Storage):
             BUDGET.leave(self.core.memory)
         self.core = self.pump = self.engine = None
@@ -60,15 +65,9 @@ class Hosted:
 
 
 class Processes:
-    """Every process that was ever started here, the latest incarnation of a node last.
+    """All processes that have been started here, in start order, including stopped ones.
 
-    Parameters
-    ----------
-    loop : LoopThread
-    transport : Transport
-    scanner : ScanThreads
-    meter : Meter, optional
-        Counts the CPU time of each layer.
+    `meter`, if given, measures the CPU time of each layer.
     """
 
     def __init__(
@@ -89,21 +88,21 @@ class Processes:
         return iter(self._known)
 
     def values(self) -> Iterator[Hosted]:
-        """Give the state of each."""
+        """Iterate over a copy, so that processes may start meanwhile."""
         return iter(list(self._known.values()))
 
     def of_role(self, role: str) -> tuple[ProcessId, ...]:
-        """Give the latest incarnation of each node of a role."""
+        """Return the latest incarnation of each node of a role."""
         return tuple({process.node: process for process in self._known if process.role == role}.values())
 
     def running_routers(self) -> Iterator[Router[Any]]:
-        """Give the routers that take turns."""
+        """Yield the cores of the running routers."""
         for hosted in self.values():
             if hosted.is_running and isinstance(hosted.core, Router):
                 yield hosted.core
 
     def leader(self) -> Router[Any] | None:
-        """Give the running router that leads by the highest ballot."""
+        """Return the running router that claims leadership with the highest ballot."""
         leaders = (router for router in self.running_routers() if router.broadcast.is_leader)
         return max(leaders, key=lambda router: router.broadcast.ballot, default=None)
 
@@ -112,7 +111,7 @@ class Processes:
         return next((refusal(router.broadcast, capability) for router in self.running_routers()), "")
 
     def change_routers(self, *, add: ProcessId | None = None, remove: ProcessId | None = None) -> str:
-        """Have the ordering group grow or shrink; says why it cannot be proposed here, if it cannot."""
+        """Propose a change of the router group; return why it cannot be proposed here, or an empty string."""
         leader = self.leader()
         if leader is None:
             return NOBODY_LEADS
@@ -138,12 +137,12 @@ class Processes:
         return NOBODY_LEADS
 
     def next_incarnation(self, former: ProcessId) -> ProcessId:
-        """Give the identity under which a node may come back."""
+        """Return the identity with which a process restarts."""
         known = (p.incarnation for p in self._known if (p.role, p.node) == (former.role, former.node))
         return ProcessId(former.role, former.node, max(known) + 1)
 
     def counters(self) -> dict[ProcessId, dict[str, int]]:
-        """Give what the running processes count."""
+        """Return the monitoring counters of each running process."""
         found: dict[ProcessId, dict[str, int]] = {}
         for me, hosted in list(self._known.items()):
             core = hosted.core
@@ -188,7 +187,7 @@ class Processes:
     ) -> None:
         """Start a process; `ended` is called if it stops by itself.
 
-        `n_local` storage nodes share the memory of this host.
+        `n_local` is the number of storage nodes that share this host's memory.
         """
         if isinstance(core, Storage) and not core.memory.is_limited:
             BUDGET.join(core.memory, default_bytes(n_local))
@@ -221,7 +220,7 @@ class Processes:
                 return
             scan: Callable[[], Executed]
             if runs_inline(work):
-                # Reading the CPU clock is a system call, which a lone operation does not justify.
+                # Reading the CPU clock is a system call, too expensive for a single operation.
                 is_lone = len(work.steps[0]) == 1  # type: ignore[arg-type]
                 scan = partial(work.run, hosted.engine, perf_counter, None if is_lone else worked_s)
                 self._finish(hosted, pump, (scan if meter is None else meter.inline(scan))())
@@ -241,13 +240,13 @@ class Processes:
         pump.start()
 
     def _follow_budget(self, memory: Memory) -> None:
-        """Keep a default limit current until its process stops."""
+        """Recompute a default memory limit periodically until its process stops."""
         if BUDGET.update(memory):
             agenda = self._loop.agenda
             agenda.call_at(agenda.now_s() + MEASURE_S, partial(self._follow_budget, memory))
 
     def checkpoint(self, timeout_s: float, *, trims: bool = True) -> bool:
-        """Checkpoint every durable storage process; False on timeout. Not for the loop's thread."""
+        """Checkpoint every durable storage process; return False on timeout. This blocks the caller."""
 
         def durable() -> Iterator[tuple[Persistence, Pump]]:
             for hosted in self.values():
@@ -268,7 +267,7 @@ class Processes:
         return True
 
     def end(self, process: ProcessId, reason: str) -> None:
-        """Let a process fail silently, with everything in its memory."""
+        """Stop a process as if it had crashed, discarding its state."""
         hosted = self._known[process]
         if hosted.pump is not None and hosted.pump.is_running:
             hosted.pump.stop()
@@ -283,35 +282,29 @@ class Processes:
     def _executed(
         self, hosted: Hosted, pump: Pump, n_cycles: int, result: Any, error: Exception | None
     ) -> None:
-        """Bring the end of a cycle or slice from the scanning thread into the loop."""
+        """Pass the result of a cycle or deferred slice from its scan thread to the loop."""
 
         def take() -> None:
             self._n_scanning -= n_cycles
             if error is None:
                 self._finish(hosted, pump, result)
             else:
-                # Whatever is not a function of operation and row must not be answered.
+                # Replicas may not fail in the same way, so stop the process instead of reporting a result.
                 if isinstance(error, DiskError) and pump.is_running and self.on_disk_error is not None:
                     self.on_disk_error(error)
                 pump.fail(error)
 
         with suppress(CrescandoError):
-            # A loop that has ended needs no results.
+            # Raised if the loop has stopped, in which case the result is not needed.
             self._loop.hand_over(take)
 
     def identify(self, process: Name) -> ProcessId:
-        """Find a process, as `naming.identify`.
-
-        Raises
-        ------
-        SpecError
-            If there is no such process.
-        """
+        """Look up a process by name; raise `SpecError` if there is none."""
         return identify(process, self._known)
 
 
 def watch(meter: Meter, core: ProcessCore) -> None:
-    """Count what a process does as its layers': the order's, and its role's."""
+    """Attribute a process's CPU time to the layers "ordering" and "roles"."""
     multicast = getattr(core, "multicast", None)
     meter.watch("ordering" if isinstance(core, Router) else "roles", core)
     if multicast is not None:

@@ -24,12 +24,12 @@ class MemoryBudget:
         self._members: dict[Memory, int] = {}
 
     def join(self, memory: Memory, n_bytes: int) -> None:
-        """Limit a process to what the others leave of a budget."""
+        """Add a process, whose limit is `n_bytes` minus what the other members use."""
         self._members[memory] = n_bytes
         self.update(memory)
 
     def leave(self, memory: Memory) -> None:
-        """Return the share of a process that has stopped."""
+        """Remove a process that has stopped."""
         self._members.pop(memory, None)
 
     def update(self, memory: Memory) -> bool:

@@ -1,4 +1,4 @@
-"""What people call processes: by identity, by role and node, or by node alone."""
+"""Resolve the process names that users pass to administrative commands."""
 
 from __future__ import annotations
 
@@ -12,19 +12,9 @@ Name = ProcessId | str
 
 
 def identify(name: Name, known: Iterable[ProcessId], among: str = "") -> ProcessId:
-    """Find a process; of a node's incarnations the last one is meant, unless the name says which.
+    """Return the process with a name; the latest incarnation, unless the name specifies one.
 
-    Parameters
-    ----------
-    name : ProcessId or str
-    known : iterable of ProcessId
-    among : str
-        Says of which processes these are, for the error.
-
-    Raises
-    ------
-    SpecError
-        If there is none, with the nearest name.
+    Raises `SpecError` if there is none. `among` describes `known` in that error's message.
     """
     processes = sorted(known, key=lambda process: process.incarnation, reverse=True)
     for process in processes:

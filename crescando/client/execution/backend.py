@@ -1,4 +1,4 @@
-"""The interface between the client API and a running cluster."""
+"""The interface between the client API and a running cluster; `crescando.backend` implements it."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from crescando.types import LoadId, ProcessId
 
 
 class Flight(Protocol):
-    """A submitted operation, or one write of a transaction."""
+    """What a handle waits for: a submitted operation, or one write of a write batch or transaction."""
 
     @property
     def number(self) -> int:
@@ -35,9 +35,10 @@ class Flight(Protocol):
 
 
 class Backend(Protocol):
-    """One client process of a cluster: an ordered stream of operations (a session).
+    """One session's connection to a cluster: an ordered stream of operations.
 
-    Every method is thread-safe and none blocks; waiting is the caller's.
+    All methods are thread-safe, and only `throttle` and `close` block. Requests that change the configuration
+    are logged after the operations submitted before them.
     """
 
     timeout_s: float
@@ -51,34 +52,30 @@ class Backend(Protocol):
 
     @property
     def in_flight(self) -> int:
-        """How many data operations are submitted and have no outcome."""
+        """The number of submitted data operations without an outcome."""
         ...
 
     @property
     def request_bytes_max(self) -> int:
-        """How long a request may be: longer ones must not be submitted."""
+        """The size limit of one request, which the caller must enforce."""
         ...
 
     def submit_batch(
         self, requests: Sequence[Request], pendings: Sequence[Pending], *, may_defer: bool = False
     ) -> None:
-        """Submit one or more data operations in order. Each `Pending` receives its number now, and its result
-        later.
+        """Submit data operations in order. Each `Pending` receives its number now, and its result later.
 
         With `may_defer`, the operations may wait for others to share a message: until the end of the caller's
-        event loop iteration, or while the calling thread keeps submitting. `hurry` ends that wait.
+        event loop iteration, or while the calling thread keeps submitting. `flush` ends that wait.
 
-        Raises
-        ------
-        ClosedError
-            If the session or store is closed.
+        Raises `ClosedError` if the session or store is closed.
         """
         ...
 
     def make_room(self) -> None:
-        """Let a thread wait that is far ahead of the store's loop: to be called between two of many batches.
+        """Apply backpressure between batches: block a thread that is far ahead of the store's loop.
 
-        In an event loop, which must not wait, it does nothing.
+        In an event loop, which must not block, it does nothing.
         """
         ...
 
@@ -91,21 +88,19 @@ class Backend(Protocol):
         ...
 
     def explain(self, request: Request) -> Future[tuple[Explanation, ...]]:
-        """Ask every storage process that can be reached what it would do, outside the order."""
+        """Collect each reachable storage process's plan for a request, out of band."""
         ...
 
     def cancel(self, pendings: tuple[Pending, ...]) -> None:
-        """Call off reads: those without an outcome fail with `ReadCancelledError`, and are not executed
-        where they have not been. Writes are left alone.
-        """
+        """Fail unfinished reads with `ReadCancelledError` and stop their execution; ignore writes."""
         ...
 
     def create_table(self, schema: TableSchema) -> Future[TableSchema]:
-        """Order a table's creation; gives the schema with catalog ids, once executed everywhere."""
+        """Create a table; the result is its schema with catalog ids."""
         ...
 
     def drop_table(self, name: str) -> Future[None]:
-        """Order a table's removal."""
+        """Drop a table."""
         ...
 
     def add_column(self, table: str, column: ColumnDef) -> Future[None]:
@@ -121,52 +116,49 @@ class Backend(Protocol):
         ...
 
     def catalog(self) -> Mapping[str, TableSchema]:
-        """Give the newest catalog this client has heard of; another object when it is another one."""
+        """Return the cached catalog. A change replaces the object, so callers can compare identities."""
         ...
 
     def refresh_catalog(self) -> Future[Mapping[str, TableSchema]]:
-        """Ask the routers for the present catalog."""
+        """Fetch the current catalog from the leader and cache it."""
         ...
 
     def begin_load(self, begin: LoadBegin) -> Future[tuple[LoadId, bool]]:
-        """Order the beginning of an atomic load.
-
-        Gives its id, and whether there is nothing to load since its job has committed the epoch.
-        """
+        """Begin an atomic load; the result is its id, and whether its job has already committed the epoch."""
         ...
 
     def renew_load(self, load: LoadId) -> Future[None]:
-        """Order that the lease of a load begins anew."""
+        """Renew a load's lease."""
         ...
 
     def close_load(self, load: LoadId) -> Future[None]:
-        """Order that nothing more is staged for a load, whose end is to be ordered next."""
+        """End the staging of a load, in preparation for its commit."""
         ...
 
     def abort_load(self, load: LoadId) -> Future[None]:
-        """Order the end of a load, of which nothing is ever shown."""
+        """Abort a load, discarding its staged rows."""
         ...
 
     def borders(self) -> tuple[int, ...]:
-        """Give where the ring's arcs begin, as far as this client has heard; perhaps nothing."""
+        """Return where the ring's key ranges begin, according to the cached configuration, if any."""
         ...
 
     def follow(self, table: int, lease: bytes, lease_s: float, keeps_all: bool) -> Future[None]:
-        """Order that a table's changes are kept for a while; done when it is stable."""
+        """Make the storage processes retain a table's changes for a feed; done when that is stable."""
         ...
 
     def pin(self, tables: tuple[int, ...], lease_s: float) -> Future[PinId]:
-        """Order a pin of tables, by catalog ids, behind what was submitted; done when it is stable."""
+        """Pin a snapshot of the tables with these catalog ids; done when the pin is stable."""
         ...
 
     def holders(self) -> Future[tuple[ProcessId, ...]]:
-        """Ask the routers for the storage processes there are."""
+        """Fetch the list of storage processes from the leader."""
         ...
 
     def ask_pinned(self, process: ProcessId, question: PinQuestion) -> Future[PinAnswer]:
-        """Ask a storage process about a pinned snapshot, outside the order; fails if it cannot be reached."""
+        """Send a storage process an out-of-band request about a pin; fails if it is unreachable."""
         ...
 
     def close(self, timeout_s: float) -> None:
-        """Refuse new work, wait for the rest until the time is over, leave the cluster."""
+        """Refuse new work, wait up to `timeout_s` for the rest, and leave the cluster."""
         ...

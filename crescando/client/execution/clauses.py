@@ -1,16 +1,10 @@
-"""HAVING and ORDER BY over groups: expressions over the columns of an answer.
+"""Evaluate HAVING, ORDER BY, OFFSET and LIMIT in the client, on the output columns of a merged result.
 
-Rules of the file: groups are complete only where all scopes have been merged,
-so these clauses are evaluated by the client, by the engine's own evaluator:
-three-valued logic, errors and order are the same everywhere. Names are those
-of the output columns.
+Groups are complete only after the partial results of all scopes have been merged, so storage processes cannot
+apply these clauses. The engine's own evaluator is used, so that three-valued logic and errors agree.
 
-ORDER BY, OFFSET and LIMIT over a complete answer.
-
-Rules of the file: NULL is first ascending and last descending, NaN is above
-+inf, -0.0 equals 0.0, strings go by code point: the engine's own order. Ties go
-by what the caller appends to the keys, so that the same rows always come in the
-same order.
+The sort order is also the engine's: NULL is first ascending and last descending, NaN is above +inf, -0.0
+equals 0.0, and strings compare by code point. Callers append tie-breaking keys to make it deterministic.
 """
 
 from __future__ import annotations
@@ -40,17 +34,9 @@ from crescando.schema import ColumnDef, TableSchema
 def ordered(
     columns: Sequence[Column], keys: Sequence[tuple[Column, bool]], limit: int | None, offset: int = 0
 ) -> tuple[Column, ...]:
-    """Give some of the first rows of columns in the order of keys.
+    """Sort rows, skip `offset` of them and return at most `limit`.
 
-    Parameters
-    ----------
-    columns : sequence of Column
-    keys : sequence of (Column, bool)
-        Most significant first; True for descending. None at all keeps the order.
-    limit : int or None
-        How many rows; None for all.
-    offset : int
-        How many rows to leave out before.
+    `keys` are (column, is_descending) pairs, most significant first. Without keys the order is kept.
     """
     stop = None if limit is None else offset + limit
     if not keys:
@@ -91,17 +77,9 @@ def _order_of_few(keys: Sequence[tuple[Column, bool]]) -> list[int]:
 
 
 class Clauses:
-    """What is done with the groups of a read when they are complete.
+    """The HAVING, ORDER BY, OFFSET and LIMIT of a grouped read.
 
-    Parameters
-    ----------
-    having : Expr or None
-        Keeps the groups on which it is TRUE.
-    orderings : sequence of Ordering
-    offset : int
-    limit : int or None
-    n_keys : int
-        The first columns, by which ties go.
+    The first `n_keys` columns are the grouping keys, which break ties.
     """
 
     def __init__(
@@ -119,13 +97,7 @@ class Clauses:
         self._n_keys = n_keys
 
     def check(self, columns: Sequence[ColumnDef]) -> None:
-        """Check the clauses against the output columns.
-
-        Raises
-        ------
-        StatementError
-            As `client.binder.bind.Binder.predicate`.
-        """
+        """Raise `StatementError` unless the clauses are valid for these output columns."""
         binder = _binder(columns, {})
         if self._having is not None:
             binder.predicate(self._having)
@@ -133,13 +105,7 @@ class Clauses:
             binder.projection(term)
 
     def apply(self, names: Sequence[str], columns: Sequence[Column]) -> tuple[Column, ...]:
-        """Give the groups that are wanted, in order.
-
-        Raises
-        ------
-        ReadFailedError
-            If a clause has no value on some group.
-        """
+        """Filter, sort and slice the groups; raise `ReadFailedError` if an expression fails on one."""
         rows = Rows(names, columns, "HAVING or ORDER BY of groups", {}).where(self._having)
         keys = [(rows.computed(term), is_descending) for term, is_descending in self._orderings]
         if keys or self._limit is not None or self._offset:

@@ -1,16 +1,15 @@
-"""Operations on their way: the desk that sends them, and each one's flight.
+"""Submit a session's operations, and resend those that a schema change invalidates.
 
-Rules of the file: sending never blocks; whatever is sent is counted until it
-is answered. An operation that a schema change has invalidated is rebound against the
-fresh catalog and resent, which gives it a later position in the session's order.
-That is safe, since a refused operation has changed nothing. In a forked child every use is refused, since
-the threads that would answer stayed with the parent.
+Tables and prepared statements pass requests to the session's `Dispatcher`, which submits them to the
+`Backend` and returns one `SentOperation` each for a handle to wait on. Write batches and transactions
+subclass the dispatcher to intercept those requests.
 
-When a session renews the leases of what it works on: whoever makes progress keeps it.
+Invariants:
 
-Rules of the file: a lease ends what nobody works on any more, so it is renewed by work itself, where that is
-done: by rows that are staged, or read. That costs nothing to speak of, since a session renews
-each lease at its first piece of work and then a few times in the lease's length, whatever else it does.
+- Sending never waits for a result.
+- An invalidated operation is rebound against the fresh catalog and resent, which moves it later in the
+  session's order. This is safe because a refused operation has changed nothing.
+- A forked child cannot use the session, because the store's threads stay with the parent.
 """
 
 from __future__ import annotations
@@ -40,22 +39,25 @@ from crescando.protocol.requests import Request, SchemaChanged
 from crescando.schema import TableSchema
 
 PER_LEASE = 3
-"""How often a lease is renewed in its length: one renewal that comes late, or not at all, ends nothing."""
+"""Renewals per lease period, so that one late or lost renewal does not let the lease expire."""
 
 KEPT_MAX = 4096
-"""Leases of which it is known when they were renewed; more than may be open at once."""
+"""The number of leases tracked; more than can be open at once."""
 
 
 class Progress:
-    """What one session has renewed."""
+    """Limits how often a session renews the leases of loads and pins.
+
+    Leases are renewed by staging or reading rows instead of by a timer, so abandoned ones expire.
+    """
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
         self._due_s: OrderedDict[Hashable, float] = OrderedDict()
-        """When each lease is to be renewed; the one that was renewed longest ago first."""
+        """When each lease is next due, least recently renewed first."""
 
     def is_due(self, what: Hashable, lease_s: float) -> bool:
-        """Say whether a lease is to be renewed by whoever asks, and nobody else for a while."""
+        """Return whether the caller should renew a lease now, and if so record the renewal."""
         now_s = time.monotonic()
         with self._lock:
             if now_s < self._due_s.get(what, now_s):
@@ -83,7 +85,7 @@ class Source(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class _Rebound:
-    """The `Source` of a resent operation, which may meet a further schema change."""
+    """The `Rebindable` of a resent operation, which may meet a further schema change."""
 
     origin: Source
     schemas: Sequence[TableSchema]
@@ -103,12 +105,12 @@ V = TypeVar("V")
 
 
 class _Process:
-    """How many forks lie between this process and the first; asking the system each time is slow."""
+    """Detects forks without a `getpid` system call for each operation."""
 
     generation = 0
 
     def forked(self) -> None:
-        """Count one; called in the child."""
+        """Called in the child process."""
         self.generation += 1
 
 
@@ -118,18 +120,9 @@ if hasattr(os, "register_at_fork"):
 
 
 class Desk:
-    """What a session's tables and handles share.
+    """Submits a session's operations, and holds the state that its tables and handles share.
 
-    Parameters
-    ----------
-    backend : Backend
-    timeout_s : float
-        How long calls wait if they do not say.
-
-    Attributes
-    ----------
-    progress : Progress
-        Of loads and pinned reads whose leases this session renews.
+    `timeout_s` is the default timeout of the session's calls.
     """
 
     def __init__(self, backend: Backend, timeout_s: float = TIMEOUT_S_DEFAULT) -> None:
@@ -147,16 +140,16 @@ class Desk:
 
     @property
     def home(self) -> Desk:
-        """The session's own desk, where statements are prepared."""
+        """The session's own dispatcher; subclasses return the one that they wrap."""
         return self
 
     @property
     def in_flight(self) -> int:
-        """How many operations are sent and not answered."""
+        """The number of submitted operations without an outcome."""
         return self.backend.in_flight
 
     def nonce(self) -> bytes:
-        """Give bytes that nobody was given before."""
+        """Return a unique identifier; the simulator replaces this with seeded bytes."""
         return os.urandom(16)
 
     @property
@@ -170,25 +163,13 @@ class Desk:
         return _process.generation != self._generation
 
     def check_usable(self) -> None:
-        """Refuse new work on a closed session.
-
-        Raises
-        ------
-        ClosedError
-            If it is closed, or this is a forked child.
-        """
+        """Raise `ClosedError` if the session is closed or this is a forked child."""
         self.check_process()
         if self._is_closed:
             raise ClosedError("the session is closed; open a new one")
 
     def check_process(self) -> None:
-        """Refuse use in a forked child.
-
-        Raises
-        ------
-        ClosedError
-            If this is one.
-        """
+        """Raise `ClosedError` in a forked child."""
         if _process.generation != self._generation:
             raise ClosedError(
                 "a store and its handles cannot be used in a forked process; "
@@ -196,7 +177,7 @@ class Desk:
             )
 
     def refuse_new_work(self) -> bool:
-        """Close the desk; False if it was closed before."""
+        """Mark the session as closed and close its feeds; return False if it was already closed."""
         with self.lock:
             was_closed, self._is_closed = self._is_closed, True
         for tap in list(self.taps.values()):
@@ -204,13 +185,7 @@ class Desk:
         return not was_closed
 
     def schema(self, table: str) -> TableSchema:
-        """Give a table's schema as far as this session has heard.
-
-        Raises
-        ------
-        UnknownTableError
-            With the nearest name.
-        """
+        """Return a table's schema from the cached catalog, or raise `UnknownTableError`."""
         catalog = self.backend.catalog()
         schema = catalog.get(table)
         if schema is None:
@@ -218,7 +193,7 @@ class Desk:
         return schema
 
     def recheck_catalog(self) -> None:
-        """Start a catalog refresh after a statement did not fit: its table may have been recreated."""
+        """Start a catalog refresh after a schema error, since the table may have been recreated."""
         if not self.home.is_closed and not self.is_forked:
             with suppress(ClosedError):
                 self.backend.refresh_catalog()
@@ -233,12 +208,9 @@ class Desk:
     def send(
         self, requests: Sequence[Request], sources: Sequence[Source], inputs: Sequence[Any]
     ) -> Sequence[Flight]:
-        """Submit operations in their order.
+        """Submit requests in order; raise `ClosedError` if the session is closed.
 
-        Raises
-        ------
-        ClosedError
-            If the session is closed.
+        After a schema change, request ``i`` is rebuilt by ``sources[i].rebind(inputs[i], catalog)``.
         """
         if len(requests) == 1:
             return (self.send_one(requests[0], sources[0], inputs[0]),)
@@ -271,12 +243,12 @@ class Desk:
         return sent
 
     def send_together(self, requests: Sequence[Request]) -> Any:
-        """Return the flight of reads that see one state; see `handles.read_together`."""
+        """Return a `ConsistentReads` for reads that must see one state; see `handles.read_together`."""
         self.check_usable()
         return Together(self.backend, requests)
 
     def hand_out(self, handle: V) -> V:
-        """Return a handle to the caller; a transaction also records it."""
+        """Return a new handle unchanged; write batches and transactions also record it."""
         return handle
 
     def spawn(self, steps: Steps[None], name: str) -> None:
@@ -298,7 +270,11 @@ class Desk:
 
 
 class Sent(Pending, gc=False, eq=False):
-    """The `Flight` of one operation. As a promise, it is the first attempt."""
+    """The `OperationFuture` of one operation, which resends it after a schema change.
+
+    The object itself is the promise of the first attempt. `_retry` yields the next attempt and, for a read,
+    the new function that builds its result.
+    """
 
     # Redeclared to make them positional, for `map`.
     source: Any
@@ -348,7 +324,7 @@ class Sent(Pending, gc=False, eq=False):
             raise error
         if error is None and not (self.done() and _is_refused(self)):
             return
-        # Ordered everywhere and refused everywhere: the second attempt counts.
+        # The first attempt was refused, even if it became stable, so wait for the next one.
         second = self._send_again()
         yield second
         pending, _ = second.result()

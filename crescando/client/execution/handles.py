@@ -38,7 +38,7 @@ V = TypeVar("V")
 
 
 class _Handle(Generic[T]):
-    """Waiting, for whatever `_steps` of the subclass waits for."""
+    """Blocking and awaitable waits for the `_steps` that a subclass defines."""
 
     __slots__ = ()
 
@@ -96,7 +96,7 @@ class _Handle(Generic[T]):
             raise
 
     def _abandon(self) -> None:
-        """Stop what has not been sent, because the caller was told that the statement is cancelled."""
+        """Withdraw unsent work, because the awaiting task was cancelled."""
 
     def __await__(self) -> Generator[Any, None, T]:
         return self.wait().__await__()
@@ -128,14 +128,9 @@ class ControlHandle(_Handle[T]):
 
 
 class StepsHandle(_Handle[T]):
-    """Something that takes several steps, each of which is asked for once.
+    """The handle of a request with several sequential steps.
 
-    Parameters
-    ----------
-    desk : Desk
-    steps : callable
-        Gives the steps anew for each wait; those that are done are not done again.
-    what : str
+    `steps` is called again for each wait, and must not repeat requests that it has already sent.
     """
 
     __slots__ = ("_again", "_desk", "_first", "_what")
@@ -147,7 +142,7 @@ class StepsHandle(_Handle[T]):
         self._first: Any = None
 
     def begin(self) -> None:
-        """Ask for the first step, and wait for nothing."""
+        """Start the first step without waiting for it."""
         try:
             self._first = next(self._again())
         except StopIteration:
@@ -160,7 +155,7 @@ class StepsHandle(_Handle[T]):
         return self._what
 
     def done(self) -> bool:
-        """Say whether the first step is done: of what follows nobody knows before somebody waits."""
+        """Return whether the first step is done; later steps start only during a wait."""
         return self._first is None or self._first.done()
 
 
@@ -184,7 +179,7 @@ class ReadHandle(_Handle[T], msgspec.Struct, Generic[T], gc=False, eq=False):
         return super().result(timeout_s) if flight._value is None else self._finish(flight._value)
 
     def __await__(self) -> Generator[Any, None, T]:
-        # As `wait`, with as few steps as most reads need: many thousands are awaited in a second.
+        # An inlined `wait` for the common case, since many thousands of reads are awaited per second.
         self._desk.check_process()
         flight, began_s, timeout_s = self._flight, time.monotonic(), self._desk.timeout_s
         if not flight.done():
@@ -235,7 +230,7 @@ def read_together(desk: Desk, requests: Sequence[Request]) -> ReadHandle[list[Re
 
 
 class _Durable(_Handle[T]):
-    """Waiting for stability, for whatever `_stable_steps` of the subclass waits for."""
+    """Adds waits for stability, and tracks whether the caller has seen the outcome; see `unread`."""
 
     __slots__ = ()
 
@@ -339,7 +334,7 @@ class WriteHandle(_Durable[WriteResult], msgspec.Struct, gc=False, eq=False):
         self._withdraw(is_abandoned=True)
 
     def _withdraw(self, *, is_abandoned: bool) -> None:
-        # The flights of a transaction's write belong to one statement. SQL may have wrapped them.
+        # A transaction's write is one statement, so its first operation suffices. SQL may have wrapped it.
         for each in self._flights[:1]:
             if withdraw := getattr(getattr(each, "flight", each), "withdraw", None):
                 withdraw(is_abandoned=is_abandoned)
@@ -470,7 +465,7 @@ TransactionHandle = WriteBatchHandle
 
 
 def _all_parts(parts: Iterable[Steps[V]]) -> Steps[list[V]]:
-    """Wait for every operation of a write; raise the first error, with the `applied` of the whole."""
+    """Wait for every operation of a write; raise the most relevant error, with the `applied` of the whole."""
     results: list[V] = []
     errors: list[OperationError] = []
     invalid = None

@@ -1,8 +1,8 @@
-"""Inserts and upserts as requests: large ones split along the ring.
+"""Convert the rows of an insert or upsert to requests.
 
-Rules of the file: every operation is atomic by itself. Up to `ROWS_MAX` rows
-are one operation, unless that would be too long; more are dealt out along the ring,
-equal positions in the order given, so that each operation concerns few storage processes.
+Each request is one atomic operation. An input above `ROWS_MAX` rows or the request size limit is split by
+ring position, so that each operation involves few storage processes. Rows with equal positions keep their
+order. Single rows take a fast path, `_RowPlan`.
 """
 
 from __future__ import annotations
@@ -41,16 +41,16 @@ from crescando.schema import ColumnDef, TableSchema
 from crescando.types import KeyRange
 
 ROWS_MAX = 8_192
-"""Rows of one operation: some hundred KiB, so that a bulk load leaves room between its parts."""
+"""Rows per operation: a few hundred KiB, so that other work can run between the parts of a large insert."""
 
 PIECE_BYTES = 8 << 20
-"""About what an operation brings at most, of a load that is cut."""
+"""Approximate size limit of each operation of a split insert."""
 
 PARTS = 40
-"""So many operations are cut out of the rows at once, column by column: a column stays in the cache."""
+"""Operations extracted in one pass over each column, while that column is in the CPU cache."""
 
 _BUCKET_BITS = 16
-"""By so many bits of its ring position a row finds its part."""
+"""The leading bits of a ring position that determine a row's part."""
 
 
 def submit_rows(
@@ -148,7 +148,7 @@ class _RowPlan:
 def row_plan(
     shape: Shape, schema: TableSchema, columns: tuple[ColumnDef, ...], bytes_max: int
 ) -> _RowPlan | None:
-    """Return the fast path for single rows, if the table has one. The caller supplies the `Source`."""
+    """Return the fast path for single rows, if the table has one. The caller supplies the `Rebindable`."""
     source = _Insert(shape.kind, (schema,), columns, (), False)
     return None if carries_positions(schema) else _RowPlan(source, shape, bytes_max)
 
@@ -177,13 +177,7 @@ def load_requests(
     *,
     by_position: bool = False,
 ) -> Iterator[Request]:
-    """Give the requests that insert or upsert rows; none is longer than `bytes_max`.
-
-    Raises
-    ------
-    StatementError
-        If a row alone is.
-    """
+    """Yield the requests that insert or upsert rows; raise `StatementError` if a row exceeds `bytes_max`."""
     shape, positions = _bound(kind, schema, intake, returning, by_position)
     columns = with_positions(schema, intake.columns, positions)
     n_rows, n_bytes = intake.n_rows, bytes_of_all(columns)
@@ -202,7 +196,7 @@ def load_requests(
 def _bound(
     kind: Kind, schema: TableSchema, intake: Intake, returning: tuple[ReturnedColumn, ...], by_position: bool
 ) -> tuple[Shape, NDArray[np.uint64]]:
-    """Give the shape that brings rows, and their ring positions."""
+    """Return the statement's shape and the rows' ring positions."""
     shape = insert_shape(kind, schema, intake.definitions, returning)
     if returning or not by_position:
         shape = with_names(shape, schema)
@@ -216,7 +210,7 @@ def _fitting(
     positions: NDArray[np.uint64],
     bytes_max: int,
 ) -> Iterator[Request]:
-    """Give rows as one request, or as several if some are much longer than others."""
+    """Yield rows as one request, halving them while they exceed `bytes_max` because of uneven row sizes."""
     n_rows = len(positions)
     if n_rows == 1 or bytes_of_all(columns) <= bytes_max:
         yield checked_size(Request(shape, columns, ranges_of_positions(positions), schema=schema), bytes_max)
@@ -229,15 +223,15 @@ def _fitting(
 
 
 def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[Any]:
-    """Give the number of each row's part: parts follow one another along the ring, none exceeds `rows_max`.
+    """Return each row's part number. Parts are consecutive on the ring and have at most `rows_max` rows.
 
-    Rows of one position keep their order: those of a later part come after those of the one before.
+    If rows with the same position span several parts, earlier rows go to earlier parts.
     """
-    # Parts need not be cut at exactly so many rows, so that nothing need be sorted.
+    # Parts need not be full, so a histogram can replace sorting.
     bucket = (positions >> np.uint64(64 - _BUCKET_BITS)).astype(np.uint16)
     counts = np.bincount(bucket, minlength=1 << _BUCKET_BITS)
     if 2 * int(counts.max()) > rows_max:
-        # Most rows lie in a small stretch of the ring.
+        # The rows are too concentrated for the buckets; sort them instead.
         part = np.empty(len(positions), np.int64)
         part[np.argsort(positions, kind="stable")] = np.arange(len(positions)) // rows_max
         return part
@@ -253,7 +247,7 @@ def _parts_along_ring(positions: NDArray[np.uint64], rows_max: int) -> NDArray[A
 
 @dataclass(frozen=True, slots=True)
 class _Insert:
-    """The `Source` of inserts and upserts."""
+    """The `Rebindable` of inserts and upserts."""
 
     kind: Kind
     schemas: tuple[TableSchema]

@@ -1,8 +1,7 @@
-"""From the pieces of a read, one per scope, to its answer.
+"""Merge the partial results of a read, from all its scopes, into its answer.
 
-Rules of the file: pieces come in any order and with dictionaries of their own;
-merging depends on neither. Aggregates are merged from partial states by the
-engine's own arithmetic.
+Result pages may arrive in any order and have their own string dictionaries; merging depends on neither.
+Partial aggregates are combined with the engine's own arithmetic.
 """
 
 from __future__ import annotations
@@ -51,17 +50,14 @@ def rows_answer(
     offset: int = 0,
     limit: int | None = None,
 ) -> Finish[Answer]:
-    """Give what turns the pieces of a read into its answer.
+    """Return the function that merges, sorts and slices the result pages of an ungrouped read.
 
     Parameters
     ----------
     n_outputs : int or None
-        How many of the pieces' first columns are shown; None for all. The others are sort keys.
+        The number of leading columns to return, or None for all. The others are only sort keys.
     order : sequence of (int, bool)
-        Sort keys, most significant first: a column of the pieces, and whether
-        descending. With a limit or an offset, ties go by all columns.
-    offset : int
-    limit : int or None
+        (column index, is_descending), most significant first. With a limit or offset, all columns break ties.
     """
 
     is_plain = not order and not offset and limit is None
@@ -73,13 +69,13 @@ def rows_answer(
             return outcome.answer()
         pieces = _pieces(outcome)
         names = pieces[0].names
-        # Small results are united only if their columns are requested. Large ones release their pages.
+        # Small results are concatenated only if their columns are requested. Large ones release their pages.
         if is_plain and (n := sum(map(len, pieces))) <= ROWS_TOGETHER:
             return Answer(outcome.position, outcome.latest, Piece((), _Joined(pieces), 0, n))
         columns = _united(pieces)
         keys = [(columns[place], is_descending) for place, is_descending in order]
         if limit is not None or offset:
-            # Which rows are shown must not depend on where they lie.
+            # The selected rows must not depend on which process holds them.
             keys.extend((column, False) for column in columns)
         shown = columns[:n_outputs]
         return Answer.of(
@@ -90,13 +86,9 @@ def rows_answer(
 
 
 def groups_answer(names: Sequence[str], clauses: Clauses) -> Finish[Answer]:
-    """Give what turns the groups of a read into its answer.
+    """Return the function that merges the groups of a read and applies `clauses`.
 
-    Parameters
-    ----------
-    names : sequence of str
-        Of the grouping terms and the aggregates.
-    clauses : Clauses
+    `names` are those of the grouping keys, followed by those of the aggregates.
     """
 
     def finished(outcome: ReadOutcome) -> Answer:
@@ -123,7 +115,7 @@ def count_row_answer(names: tuple[str, ...], outcome: ReadOutcome) -> Answer:
 
 
 def count_answer(outcome: ReadOutcome) -> int:
-    """Give the number that a lone count(*) found."""
+    """Return the result of a read whose only output is count(*)."""
     if type(outcome) is Groups:
         return outcome.block.count(outcome.index)
     return sum(map(count_answer, _groups(outcome.outcome if isinstance(outcome, Resent) else outcome)))
@@ -138,7 +130,7 @@ def _groups(outcome: ReadOutcome) -> tuple[Groups, ...]:
 def _pieces(outcome: ReadOutcome) -> Sequence[Piece]:
     if not outcome.pieces:
         raise InvariantError("a read returned no result page")
-    # An empty piece may have been given a dictionary all the same; it adds nothing.
+    # Skip empty pages, which may still carry a dictionary. One is kept for the column names and types.
     return [piece for piece in outcome.pieces if piece.stop > piece.start] or outcome.pieces[:1]
 
 
@@ -167,7 +159,7 @@ class _Count(Block):
 
 
 class _Joined(Block):
-    """The pieces of one read, end to end. Its rows come from their blocks, which many reads share."""
+    """The lazily concatenated pages of one read. Rows come from the pages' blocks, which many reads share."""
 
     __slots__ = ("_pieces",)
 

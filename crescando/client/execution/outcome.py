@@ -69,12 +69,9 @@ class WriteResult(msgspec.Struct, frozen=True, gc=False):
 def summarise(
     schema: TableSchema, outcomes: Sequence[WriteOutcome], returning: Sequence[Returned] = ()
 ) -> WriteResult:
-    """Sum up the operations of one write.
+    """Combine the outcomes of one write's operations.
 
-    Raises
-    ------
-    ReturnedLostError
-        If it was to return more rows than are kept.
+    Raises `ReturnedLostError` if RETURNING produced more rows than storage processes retain.
     """
     if len(outcomes) == 1 and len(outcomes[0].counts) == 1 and not returning:
         at, (count,) = outcomes[0].position, outcomes[0].counts
@@ -115,7 +112,7 @@ def rank_of(rejection: Rejection) -> tuple[tuple[int, Any], ...]:
 
 
 def key_of(schema: TableSchema, rejection: Rejection) -> tuple[object, ...]:
-    """Give a rejected key as users know it."""
+    """Return a rejected key as Python values."""
     if not schema.primary_key:
         return tuple(rejection.key)
     kinds = [schema.column(name).type for name in schema.primary_key]

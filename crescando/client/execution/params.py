@@ -1,4 +1,4 @@
-"""Copies of parameters that are used after the caller's call has returned."""
+"""Copy statement parameters that are used after the call returns, when the caller may have changed them."""
 
 from __future__ import annotations
 

@@ -36,7 +36,7 @@ def are_consecutive(positions: Sequence[int]) -> bool:
 
 
 class Together:
-    """The flight of several reads, for a `ReadHandle` that is waited for once."""
+    """Takes the place of a `SentOperation` in a `ReadHandle` of several reads. Each wait sends them anew."""
 
     number = 0
     _value = None

@@ -1,9 +1,10 @@
-"""The tasks of one event loop that wait for something of another thread.
+"""Let asyncio tasks wait, with a timeout, for promises that another thread completes.
 
-Rules of the file: whatever becomes known while the loop is busy wakes it once,
-not once for each task. Waits of equal length end in the order of their
-beginning, so one timer serves all of them. A wait that ends early cancels
-nothing.
+Invariants:
+
+- Promises that complete while the event loop is busy wake it once, not once per task.
+- Waits with equal timeouts expire in the order in which they began, so they share one timer.
+- A wait that expires or is cancelled does not cancel the operation.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ IDLE_TIMERS_MAX = 8
 
 
 class LoopWaits:
-    """What the tasks of one event loop wait for; for that loop's thread but for `wake`."""
+    """The waiting tasks of one event loop. Only `wake` may be called from another thread."""
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
@@ -36,18 +37,9 @@ class LoopWaits:
         self._timers: dict[float, asyncio.TimerHandle] = {}
 
     def begin(self, promise: Waitable, timeout_s: float) -> asyncio.Future[bool]:
-        """Begin to wait for so long; to be yielded from by what is awaited, and then ended in any case.
+        """Return a future that becomes True when the promise is done, or False after `timeout_s`.
 
-        Parameters
-        ----------
-        promise : Waitable
-        timeout_s : float
-            Waits of the same length share a timer.
-
-        Returns
-        -------
-        Future of bool
-            False if that was not enough.
+        The caller must call `end` afterwards, even if it is cancelled.
         """
         waiter: asyncio.Future[bool] = self._loop.create_future()
         waiting = self._by_timeout.get(timeout_s)
@@ -59,7 +51,7 @@ class LoopWaits:
         return waiter
 
     def end(self, waiter: asyncio.Future[bool], timeout_s: float) -> None:
-        """Forget a wait, which may have ended early."""
+        """Unregister a wait, whether or not it has completed."""
         waiting = self._by_timeout.get(timeout_s)
         if waiting is not None:
             waiting.pop(waiter, None)
@@ -68,16 +60,16 @@ class LoopWaits:
                 self._timers.pop(timeout_s).cancel()
 
     def wake(self, waiters: Iterable[asyncio.Future[bool]]) -> None:
-        """Have tasks go on; called in whatever thread knows that they may."""
+        """Resume the tasks that wait on these futures; any thread may call this."""
         self._awake.extend(waiters)
         if not self._is_called:
             self._is_called = True
-            # A closed loop raises; nobody waits there any more.
+            # Raised if the loop is closed, in which case no task is waiting.
             with suppress(RuntimeError):
                 self._loop.call_soon_threadsafe(self._wake_all)
 
     def _wake_all(self) -> None:
-        # First this: who comes after it calls again.
+        # Cleared before draining, so that a concurrent `wake` schedules another call.
         self._is_called = False
         awake = self._awake
         while awake:
@@ -86,7 +78,7 @@ class LoopWaits:
                 waiter.set_result(True)
 
     def _expire(self, timeout_s: float) -> None:
-        """End the waits whose time is over, and see to the next that may come to that."""
+        """Time out the expired waits, and set the timer for the next one."""
         waiting, now_s = self._by_timeout[timeout_s], self._now_s()
         for waiter, end_s in waiting.items():
             if end_s > now_s:
@@ -98,7 +90,7 @@ class LoopWaits:
 
 
 class Waker(msgspec.Struct, gc=False, eq=False):
-    """Has one task go on: a thousand are on their way at once, so it is nothing that the collector counts."""
+    """A promise callback that resumes one task. Thousands exist at once, so the GC does not track them."""
 
     waits: LoopWaits
     waiter: asyncio.Future[bool]
@@ -108,7 +100,7 @@ class Waker(msgspec.Struct, gc=False, eq=False):
 
     @staticmethod
     def call_all(wakers: Iterable[Waker]) -> None:
-        """Call many; tasks of one event loop that follow one another are woken together."""
+        """Call many wakers, with one `wake` for each consecutive group on the same event loop."""
         for waits, some in groupby(wakers, _WAITS):
             waits.wake(map(_WAITER, some))
 
@@ -117,7 +109,7 @@ _WAITS, _WAITER = attrgetter("waits"), attrgetter("waiter")
 
 
 class _Running(threading.local):
-    """The waits of the loop that ran last in this thread."""
+    """Caches the `LoopWaits` of the event loop that last ran in this thread."""
 
     loop: asyncio.AbstractEventLoop | None = None
     waits: LoopWaits
@@ -127,7 +119,7 @@ _running = _Running()
 
 
 def waits_here() -> LoopWaits:
-    """Give the waits of the running event loop."""
+    """Return the `LoopWaits` of the running event loop."""
     loop = asyncio.get_running_loop()
     if _running.loop is not loop:
         _running.loop, _running.waits = loop, LoopWaits(loop)

@@ -1,4 +1,4 @@
-"""An operation on its way, as something to wait for."""
+"""The promise of a data operation, which the backend completes in the store's thread."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from crescando.client.futures.promise import ASKING, Promise, lock_of_process
 
 
 class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
-    """An operation on its way; as a promise, that of its outcome.
+    """A promise of an operation's outcome, with a second promise for its stability.
 
     Attributes
     ----------
     number : int
-        The session's sequence number; 0 until it is submitted.
+        The sequence number in its session; 0 until it is submitted.
     source, inputs : object
         What is needed to resend it; released when it succeeds.
     """
@@ -28,22 +28,22 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
 
     @property
     def outcome(self) -> Promise[Any]:
-        """Kept with a `ReadOutcome` or `WriteOutcome` when it is executed.
+        """The promise of the `ReadOutcome` or `WriteOutcome`, which is this object.
 
-        A read fails with `ReadFailedError` or `ReadLostError`; both kinds with
-        what `stable` fails with. A write that met rejected rows does *not* fail
-        here: its counts tell. `SchemaChanged` asks to prepare the statement again.
+        It fails with the errors of `stable`, with `SchemaChanged` if the statement must be rebound, and for a
+        read with `ReadFailedError` or `ReadLostError`. Rejected rows are not an error; the outcome counts
+        them.
         """
         return self
 
     @property
     def stable(self) -> Promise[None]:
-        """Kept when every correct replica has the operation; fails with `RefusedError` or `LostError`."""
+        """Completes when every live replica has the operation; fails with `RefusedError` or `LostError`."""
         with _STABLE_LOCK:
             if self._stable is None:
                 self._stable = Promise()
             stable = self._stable
-        # Either this thread or the one that settles it finds what the other one has done.
+        # Each thread writes before it reads, so either this one or the settling one sees the other's change.
         if self._is_stable or self._is_kept:
             self._tell_stable(stable)
         return stable
@@ -58,10 +58,10 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                     pending._tell_stable(pending._stable)
 
     def failed(self) -> None:
-        """Called when it has failed, before anybody is told; perhaps more than once."""
+        """Hook called after a failure, before waiters are notified; possibly more than once."""
 
     def tell(self) -> None:
-        """Call whoever has asked for the outcome, and whoever has asked whether it is stable."""
+        """Run the callbacks that wait for stability and for the outcome."""
         if self._error is not None:
             self.failed()
         if self._stable is not None:
@@ -85,7 +85,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
 
     @staticmethod
     def tell_all(pendings: Sequence[Pending]) -> None:
-        """Tell of many; as `tell`."""
+        """Like `notify` for many operations, waking their asyncio tasks together."""
         wakers: list[Waker] = []
         others: list[Pending] = []
         with ASKING:
@@ -93,7 +93,7 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
                 first = pending._first
                 is_alone = pending._error is None and pending._stable is None and pending._more is None
                 if is_alone and type(first) is Waker:
-                    # As most are waited for. Whoever else comes now finds that it is kept, and calls himself.
+                    # The usual case: one waiting task. A callback added later is run by its own thread.
                     pending._first = None
                     wakers.append(first)
                 else:
@@ -115,4 +115,4 @@ class Pending(Promise[Any], gc=False, eq=False, kw_only=True):
 
 
 _STABLE_LOCK = lock_of_process()
-"""Guards the making of promises of stability, which few ask for."""
+"""Guards the stability promises, which are created on demand because few callers need them."""

@@ -1,11 +1,11 @@
-"""A promise: something that will be known once, told by one thread and waited for by others.
+"""A lightweight future that one thread completes, once, and others observe through callbacks.
 
-Rules of the file: a promise is kept by one thread, once. It costs a twentieth
-of a `concurrent.futures.Future`, since nobody blocks on it: who wants to wait
-adds a callback that wakes him. What is known and telling it are two steps, so
-that whoever knows many things at once tells of none before all are known. One lock for
-all promises guards who is to be told, so that one whom a single callback waits for, as most
-are, needs nothing but itself.
+A `Promise` costs a twentieth of a `concurrent.futures.Future` because it has no lock or condition variable of
+its own. One global lock guards all callbacks, and the first callback needs no list. To block on a promise,
+use `waiting.block`.
+
+Storing a result (`fulfil`, `fail`) is separate from running the callbacks (`notify`), so that a batch of
+results can be stored before any waiter wakes.
 """
 
 from __future__ import annotations
@@ -23,19 +23,19 @@ V = TypeVar("V")
 
 
 class Waitable(Protocol):
-    """What can be waited for: a `Promise`, or a future of the standard library."""
+    """A `Promise` or a `concurrent.futures.Future`."""
 
     def done(self) -> bool:
-        """Say whether it is known how it ended."""
+        """Return whether it has a result or an error."""
         ...
 
     def add_done_callback(self, fn: Callable[[Any], object], /) -> None:
-        """Have something called with this when it is done, in whatever thread; at once if it is."""
+        """Call ``fn(self)`` on completion, in any thread; immediately if it is already done."""
         ...
 
 
 def lock_of_process() -> threading.Lock:
-    """Give a lock that a forked child finds free, whoever held it: it may open a store of its own."""
+    """Return a lock that is released in a forked child, which may open a store of its own."""
     lock = threading.Lock()
     if hasattr(os, "register_at_fork"):
         os.register_at_fork(after_in_child=lock._at_fork_reinit)  # type: ignore[attr-defined]
@@ -43,27 +43,27 @@ def lock_of_process() -> threading.Lock:
 
 
 ASKING = lock_of_process()
-"""Guards the callbacks of promises; never held while anything is called."""
+"""Guards the callbacks of all promises; never held while one runs."""
 
 
 class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
-    """What will be known once."""
+    """A value or error that becomes available once."""
 
-    # Nothing for the collector of cycles, which else looks at all that is on its way again and
-    # again: whoever is told is forgotten, and that ends the only cycle there is.
+    # Not tracked by the GC, which would repeatedly traverse all operations in flight. The only reference
+    # cycle is through a callback, and `notify` removes it.
     _is_kept: bool = False
     _error: Exception | None = None
     _value: Any = None
     _first: Callable[[Any], object] | None = None
-    """Whom to call; never None while there are more."""
+    """The next callback to run; never None while `_more` has entries."""
     _more: list[Callable[[Any], object]] | None = None
 
     def done(self) -> bool:
-        """Say whether it is kept or broken."""
+        """Return whether it has a value or an error."""
         return self._is_kept
 
     def result(self) -> T:
-        """Give what was promised, or raise what it failed with; for one that is done."""
+        """Return the value or raise the error. The promise must be done."""
         assert self._is_kept
         if self._error is not None:
             raise self._error
@@ -71,12 +71,12 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
         return value
 
     def exception(self) -> Exception | None:
-        """Give what it failed with, or None; for one that is done."""
+        """Return the error, or None. The promise must be done."""
         assert self._is_kept
         return self._error
 
     def add_done_callback(self, fn: Callable[[Any], object], /) -> None:
-        """Have something called with this when it is done; at once if it is."""
+        """Call ``fn(self)`` on completion; immediately if the promise is already done."""
         with ASKING:
             if self._first is None:
                 self._first = fn
@@ -84,22 +84,22 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
                 self._more = [fn]
             else:
                 self._more.append(fn)
-        # Either this thread or the one that keeps it takes the callback away, never both.
+        # If the completing thread is in `notify` too, only one of the two removes and runs the callback.
         if self._is_kept:
             self.tell()
 
     def keep(self, value: T) -> None:
-        """Let it be kept, and tell nobody yet."""
+        """Store the value without running the callbacks."""
         self._value = value
         self._is_kept = True
 
     def fail(self, error: Exception) -> None:
-        """Let it be broken, and tell nobody yet."""
+        """Store an error without running the callbacks."""
         self._error = error
         self._is_kept = True
 
     def tell(self) -> None:
-        """Call whoever has asked for it, in the order of asking."""
+        """Run and remove the callbacks, in the order in which they were added."""
         while self._first is not None:
             with ASKING:
                 callback = self._first
@@ -108,30 +108,30 @@ class Promise(msgspec.Struct, Generic[T], gc=False, eq=False, kw_only=True):
                 callback(self)
 
     def set_result(self, value: T) -> None:
-        """Keep and tell."""
+        """Store the value and run the callbacks."""
         self.keep(value)
         self.tell()
 
     def set_exception(self, error: Exception) -> None:
-        """Break and tell."""
+        """Store an error and run the callbacks."""
         self.fail(error)
         self.tell()
 
 
 def resolve(future: Future[Any], value: Any) -> None:
-    """Keep a future, unless it is done."""
+    """Set a future's result, unless it is done."""
     if not future.done():
         future.set_result(value)
 
 
 def fail(future: Future[Any] | Promise[Any], error: Exception) -> None:
-    """Break a future or promise, unless it is done."""
+    """Set the error of a future or promise, unless it is done."""
     if not future.done():
         future.set_exception(error)
 
 
 def then(asked: Future[T], change: Callable[[T], V]) -> Future[V]:
-    """Give what becomes of what is asked for."""
+    """Return a future of ``transform(future.result())``, or of that future's error."""
     done: Future[V] = Future()
 
     def answered(asked: Future[T]) -> None:

@@ -1,8 +1,8 @@
-"""Many operations in stretches, between which others get the interpreter.
+"""Process large batches in slices, releasing the GIL between them.
 
-Rules of the file: most of what is done to many operations is a few calls of compiled code, in which no
-other thread gets the interpreter, and a thread that computes without a pause is asked for it once
-in several milliseconds only: what the store's loop and its scans do takes many such turns.
+Batch work consists mostly of long calls of compiled code that hold the GIL, and a busy thread is asked to
+release it only every few milliseconds. The store's loop and scans need it many times per operation, so they
+would starve.
 """
 
 from __future__ import annotations
@@ -11,14 +11,14 @@ import time
 from collections.abc import Iterator
 
 STRETCH = 1 << 11
-"""Operations that are bound or submitted in one go: some two milliseconds."""
+"""Operations that are bound or submitted at a time: about two milliseconds of work."""
 
 GIVE_WAY_S = 2e-5
-"""A pause in which whoever waits for the interpreter gets it; of no time, it would be taken back first."""
+"""A sleep that lets a waiting thread take the GIL. After ``sleep(0)`` this thread would get it back first."""
 
 
 def stretches(n: int) -> Iterator[slice]:
-    """Cut n operations into stretches, and give way to other threads between two of them."""
+    """Yield slices that cover ``range(n)``, letting other threads run between them."""
     for first in range(0, n, STRETCH):
         if first:
             time.sleep(GIVE_WAY_S)

@@ -1,8 +1,7 @@
-"""Waiting for futures, blocking or on an event loop, always with a deadline.
+"""Wait for promises with a timeout, either by blocking or on an event loop.
 
-Rules of the file: what is to be waited for is written once, as a generator
-that yields promises (`Steps`); the two drivers here wait for them. A wait that
-ends early cancels nothing: the operation goes on.
+The logic of a request is written once, as a generator that yields promises (`Steps`). `wait` drives it by
+blocking and `wait_async` by awaiting. A timeout does not cancel the operation.
 """
 
 from __future__ import annotations
@@ -19,23 +18,17 @@ from crescando.errors import DeadlineError, StatementError
 T = TypeVar("T")
 
 Steps = Generator[Waitable, None, T]
-"""Yields each promise that must be done before it goes on; returns the result."""
+"""A generator that yields each promise it needs, is resumed when that is done, and returns the result."""
 
 TIMEOUT_S_DEFAULT = 30.0
-"""How long a call waits if nobody says otherwise; a guess at an impatient user's limit."""
+"""The default timeout of all calls; an estimate of how long a user is willing to wait."""
 
 TIMEOUT_S_MAX = 86_400.0
-"""No call may wait for ever; a day is for ever enough."""
+"""The longest timeout, one day. No call waits indefinitely."""
 
 
 def checked_timeout(timeout_s: float | None, default_s: float) -> float:
-    """Give the time to wait.
-
-    Raises
-    ------
-    StatementError
-        If it is not between 0 and a day.
-    """
+    """Return the timeout, or `default_s` for None; raise `StatementError` if it is out of range."""
     wanted = default_s if timeout_s is None else timeout_s
     try:
         is_fit = 0 <= wanted <= TIMEOUT_S_MAX
@@ -47,21 +40,10 @@ def checked_timeout(timeout_s: float | None, default_s: float) -> float:
 
 
 def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], None] | None = None) -> T:
-    """Block until the steps are done.
+    """Block until the steps are done and return their result, or raise a `DeadlineError` that names `what`.
 
-    Parameters
-    ----------
-    steps : Steps
-    timeout_s : float
-    what : str
-        What is waited for, for the message of a passed deadline.
-    hurry : callable, optional
-        Sends what the steps have submitted, which a blocked event loop would otherwise hold back.
-
-    Raises
-    ------
-    DeadlineError
-        If the time is over first.
+    `flush` is called before each wait. It sends what the steps have submitted, which would otherwise be
+    deferred to the end of the event loop iteration that this call is blocking.
     """
     end: float | None = None
     try:
@@ -81,8 +63,8 @@ def wait(steps: Steps[T], timeout_s: float, *, what: str, hurry: Callable[[], No
 
 
 def block(promise: Waitable, timeout_s: float) -> bool:
-    """Block until a promise is done; False if the time is over first."""
-    if not timeout_s:  # A callback would remain for every poll until the promise is done.
+    """Block until a promise is done; return False on timeout."""
+    if not timeout_s:  # Each poll would otherwise leave a callback until the promise is done.
         return promise.done()
     gate = Lock()
     gate.acquire()
@@ -91,20 +73,7 @@ def block(promise: Waitable, timeout_s: float) -> bool:
 
 
 def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) -> Generator[Any, None, T]:
-    """Await until the steps are done: to be yielded from by what is awaited.
-
-    Parameters
-    ----------
-    steps : Steps
-    timeout_s : float
-    what : callable
-        Gives what is waited for, for the message of a passed deadline.
-
-    Raises
-    ------
-    DeadlineError
-        If the time is over first.
-    """
+    """Like `wait`, for use with ``yield from`` in an ``__await__``. `what` is called only on timeout."""
     end: float | None = None
     try:
         while True:
@@ -113,7 +82,7 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
                 continue
             waits = waits_here()
             if end is None:
-                # Of most waits this is all; they are of equal length and share a timer.
+                # The first wait, usually the only one, uses the exact timeout so that it shares a timer.
                 end = time.monotonic() + timeout_s
                 left_s = timeout_s
             else:
@@ -131,7 +100,7 @@ def wait_async(steps: Steps[T], timeout_s: float, *, what: Callable[[], str]) ->
 
 
 class Awaited(Generic[T]):
-    """Something to await once, made of a generator that yields what the event loop waits for."""
+    """Makes a generator such as `wait_async` awaitable, once."""
 
     __slots__ = ("_steps",)
 
@@ -143,5 +112,5 @@ class Awaited(Generic[T]):
 
 
 def passed(what: str, timeout_s: float) -> DeadlineError:
-    """Give the error of a wait whose time is over."""
+    """Return the error for an expired timeout."""
     return DeadlineError(f"{what} did not complete within {timeout_s:g} s; it may still take effect")

@@ -1,4 +1,8 @@
-"""Simulated applications: transactions, ordinary statements and mirrors, all through the public API."""
+"""Simulated applications that run transactions, single statements and feeds through the public API.
+
+They record what they observe in an `Observations`, which `testing.checks.serial` checks for serializability.
+Each table has a key ``k``, a value ``v`` and a group ``g``.
+"""
 
 from __future__ import annotations
 
@@ -37,13 +41,13 @@ class History:
     """What the applications of one run observed."""
 
     attempts: list[tuple[Attempt, Connection, list[Pending]]] = field(default_factory=list)
-    """Each with its operations, of which the last one determines its log position."""
+    """Each attempt with its connection and operations; the last operation determines its log position."""
     views: list[View] = field(default_factory=list)
     is_ending: bool = False
 
 
 class _RollbackError(Exception):
-    """Raised by a transaction's function."""
+    """Raised by a transaction's function to force a rollback."""
 
 
 class Writer:

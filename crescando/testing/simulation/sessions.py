@@ -141,8 +141,8 @@ class SessionCluster(ElasticCluster):
 
     Attributes
     ----------
-    logs : list of Judgement
-        The log of each generation that has ended.
+    logs : list
+        The checked log of each generation that has ended. A generation lasts from one restart to the next.
     failures : list of str
         Processes that stopped because of a bug.
     on_client_crash : callable
